@@ -6,7 +6,7 @@ cannot compare any copy with the pod's own, because the pod does not respond.
 
 So we rely on a majority. CouchDB confirms a write with status 201 once most copies of its range
 have it, so any majority of the copies includes one with that write. A range is *safe* if a majority
-of its copies are on settled nodes (``_is_settled``), and this run has verified them against each
+of its copies are on settled nodes (``is_settled``), and this run has verified them against each
 other. Shard maps are also written to a majority, so most members must be settled as well.
 
 The answer is about the writes from before this run. A database that clients have created since has
@@ -40,7 +40,7 @@ from couchdiscover.diagnose.volumes import lost_volumes, replaced_volumes
 from couchdiscover.output.listing import join_names, shorten
 from couchdiscover.output.report import UnavailableReport
 
-NEVER_YES = "See docs/how-to/kubernetes-nodes.md#the-check-never-says-yes."
+NEVER_YES = "See docs/how-to/volumes.md#the-check-never-says-yes."
 
 FEWEST_COPIES = 3
 """With fewer copies of a range, those on the other nodes are no majority."""
@@ -142,9 +142,12 @@ def _why_unverified(observation: Observation, absent_names: Sequence[str]) -> st
     if observation.copies.tally.not_yet_read and not observation.policy.all_copies:
         return f"{too_few} Run `couchdiscover check --all-copies`."
     for node in observation.nodes:
-        if _is_settled(node) and _was_refilled_without(observation, node, absent_names):
+        if is_settled(node) and _was_refilled_without(observation, node, absent_names):
             return f"{node.pod} was refilled without that pod, so it could lack writes. {NEVER_YES}"
-    return f"{too_few} Check again when the other pods are Ready and have caught up."
+    return (
+        f"{too_few} The other pods must first catch up, which a full disk prevents. Test for that "
+        "with `couchdiscover check --write-test`."
+    )
 
 
 def _judge_range(
@@ -185,7 +188,7 @@ def _trusted(observation: Observation, absent_names: Sequence[str]) -> CopySet:
     ``absent_names`` are the node names of the unavailable pod that is being judged.
     """
     copies = CopySet()
-    for node in filter(_is_settled, observation.nodes):
+    for node in filter(is_settled, observation.nodes):
         if _was_refilled_without(observation, node, absent_names):
             continue
         copies.add_files(node.name, node.files & observation.certainly_new_files)
@@ -209,7 +212,7 @@ def _was_refilled_without(
     return node.name in replaced_volumes(observation) and not has_met_pod
 
 
-def _is_settled(node: Node) -> bool:
+def is_settled(node: Node) -> bool:
     """Whether a node serves clients from a volume that ``run`` has verified under its present name.
 
     It is not enough that the volume is not known to be lost, because the only node that remembers
@@ -226,7 +229,7 @@ def _obstacle(observation: Observation) -> str:
     # For example, a drained member whose pod is gone. It would not count after the next `run`
     # either, but `run` waits for the unavailable pod.
     members = len(observation.all_members - observation.removable_members)
-    settled = sum(map(_is_settled, observation.nodes))
+    settled = sum(map(is_settled, observation.nodes))
     if 2 * settled <= members:
         if not any(node.volume_marker for node in observation.nodes):
             return "`couchdiscover run` has never verified their volumes."

@@ -1,7 +1,18 @@
 """Typed records for the objects that only ``couchdiscover volume`` reads, as in ``objects.py``."""
 
+import re
+
 from couchdiscover.kube import images
 from couchdiscover.kube.objects import Json, Metadata, Object, PodSpec, Reference
+
+
+def bytes_of(quantity: str) -> float:
+    """Parses a size such as "10Gi" or "500M". Returns 0 for an unusual format, such as "1e9"."""
+    if not (found := re.fullmatch(r"(\d+(?:\.\d+)?)([kKMGTPE]?)(i?)", quantity)):
+        return 0
+    number, prefix, is_binary = found.groups()
+    power = " KMGTPE".index(prefix.upper() or " ")
+    return float(number) * float((1024 if is_binary else 1000) ** power)
 
 
 class VolumeStatus(Object):
@@ -63,6 +74,7 @@ class ContainerStatus(Object):
 class PodStatus(Object):
     """The status of a pod."""
 
+    phase: str = ""
     init_container_statuses: list[ContainerStatus] = []
 
 

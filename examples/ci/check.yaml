@@ -20,6 +20,9 @@ rules:
     resources: [services] # to report a missing or wrong Service
     resourceNames: [couchdb]
     verbs: [get]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims] # to report those that are being deleted
+    verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

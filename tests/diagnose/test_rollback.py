@@ -34,7 +34,6 @@ from tests.support.setups.nodes import (
 )
 from tests.support.setups.releases import real_releases
 from tests.support.setups.sandbox import Sandbox
-from tests.support.setups.storage import Storage
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -49,15 +48,10 @@ UPGRADE_FROM_33 = (
     "couchdiscover check --statefulset db-couchdb &&\n"
     "  helm upgrade db charts/couchdb-cluster --reuse-values"
 )
-GO_BACK = (
-    "couchdiscover check --statefulset db-couchdb &&\n"
-    '  helm upgrade db charts/couchdb-cluster --set image="$OLD'
-)
+GO_BACK = "helm upgrade db charts/couchdb-cluster --set image"
 TAKE_SNAPSHOTS = "kubectl create"
-RESTART_PODS = "kubectl get pvc"
-PREPARE_VOLUMES = "kubectl get pod"
-REPLACE_VOLUME = "couchdiscover volume replace"
-REPLACE_ONE_OF_TWO = "couchdiscover check --statefulset db-couchdb --all-copies"
+STOP_PODS = "kubectl get statefulset"
+GO_FORWARD = "helm upgrade db charts/couchdb-cluster --server-side"
 
 Release = str | Path
 Ini = dict[str, dict[str, str]]
@@ -301,9 +295,7 @@ def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) ->
     assert run(sandbox, "check").code == 0
 
 
-def follow(
-    sandbox: Sandbox, start: str, release: Release, pod: str = "", ini: Ini | None = None
-) -> bool:
+def follow(sandbox: Sandbox, start: str, release: Release, ini: Ini) -> bool:
     """Runs the commands of a block of the page until one fails, and returns whether none has.
 
     The sandbox stands in for Kubernetes, so that two real releases can take part. Helm's rollout
@@ -311,28 +303,12 @@ def follow(
     tests/e2e/test_upgrades.py runs the same blocks with the real Helm and kubectl.
     """
     block = block_of(ROOT / PAGE, start).replace("\\\n", "").replace("db-couchdb", "couchdb")
-    for command in block.replace("${POD:?}", pod).split("&&"):
+    for command in block.split("&&"):
         match shlex.split(command):
-            case ["couchdiscover", "volume", "replace", name, *_] if sandbox.is_real:
-                sandbox.stop(name)  # only simulated nodes can have PVCs
-                sandbox.lose_volume(name)
-                sandbox.upgrade(name, release)
-                sandbox.start(name)
-                run(sandbox, pod=name).expect(0)
-            case ["couchdiscover", "volume", *words]:
-                if run(sandbox, "volume", *words, "--yes").code != 0:
-                    return False
             case ["couchdiscover", *words]:
                 if run(sandbox, *words).code != 0:
                     return False
-            case ["kubectl", "get", "pod", name]:
-                if name not in sandbox.pods:
-                    return False
-            case ["kubectl", "patch", *_]:
-                assert "OnDelete" in command, "otherwise, Helm's next command starts a rollout"
-            case ["helm", *words] if "--no-hooks" in words:
-                assert "OnDelete" in block
-            case ["helm", *_] if ini is not None:
+            case ["helm", *_]:
                 for section, key, value in re.findall(r"config\.(\w+)\.(\w+)=(\w+)", command):
                     ini.setdefault(section, {})[key] = value
                 sandbox.rotate()  # writes the ini files again
@@ -366,48 +342,6 @@ def test_both_settings_keep_the_way_back_open(
     assert not is_real or can_log_in(sandbox)
 
 
-@pytest.mark.moves
-@pytest.mark.parametrize(
-    ("nodes", "replacement"),
-    [
-        pytest.param(
-            2, REPLACE_ONE_OF_TWO, id="two", marks=pytest.mark.runs(PAGE, REPLACE_ONE_OF_TWO)
-        ),
-        pytest.param(3, REPLACE_VOLUME, id="three", marks=pytest.mark.runs(PAGE, REPLACE_VOLUME)),
-    ],
-)
-@pytest.mark.runs(PAGE, PREPARE_VOLUMES)
-def test_new_volumes_lead_back(
-    make_sandbox: Make, releases: tuple[Release, Release], nodes: int, replacement: str
-) -> None:
-    """A database with a single copy survives, and no volume is replaced while a peer is down."""
-    old, new = releases
-    sandbox = upgraded(on_release(make_sandbox, nodes, old), new)
-    put(sandbox, "couchdb-0", "/single?n=1&q=1")
-    put(sandbox, "couchdb-0", "/single/only", {})
-    assert follow(sandbox, PREPARE_VOLUMES, old)
-
-    if not sandbox.is_real:
-        Storage(sandbox)  # it creates a deleted pod with the sandbox's first release, which is 3.3
-        sandbox.stop("couchdb-0")
-        assert not follow(sandbox, replacement, old, "couchdb-1")
-        sandbox.start("couchdb-0")
-        run(sandbox, pod="couchdb-0").expect(0)
-    assert marked(sandbox) == sandbox.pods, "all still have their volumes"
-
-    for pod in reversed(sandbox.pods):
-        assert follow(sandbox, replacement, old, pod)
-    assert all(ask(sandbox, pod, "/")["version"].startswith("3.3.") for pod in sandbox.pods)
-    assert marked(sandbox) == []
-    assert_nothing_is_missing(sandbox)
-    assert all(send_request(sandbox, pod, "/single/only").ok for pod in sandbox.pods)
-
-
-@pytest.mark.runs(PAGE, PREPARE_VOLUMES)
-def test_the_only_node_keeps_its_volume(make_sandbox: Make) -> None:
-    assert not follow(upgraded(make_sandbox(1, version=OLD)), PREPARE_VOLUMES, OLD)
-
-
 def on_a_rolled_back_node(sandbox: Sandbox, block: str, new: Release) -> None:
     """Does to the only node what a block of "After a rollback", or of a linked section, would do.
 
@@ -415,10 +349,13 @@ def on_a_rolled_back_node(sandbox: Sandbox, block: str, new: Release) -> None:
     """
     if re.search(r"\b(?:curl|couch) ", block):
         send_request(sandbox, "couchdb-0", "/orders")
-    elif "kubectl delete pod" in block:
+    elif "--replicas=0" in block:
+        sandbox.stop("couchdb-0")
+    elif block.startswith("helm upgrade"):
         sandbox.upgrade("couchdb-0", new)
-    else:  # snapshots, or a new image in the StatefulSet, which replaces no Pending pod
-        assert block.startswith(("kubectl create", "helm upgrade")), f"no stand-in for {block}"
+        sandbox.start("couchdb-0")
+    else:
+        assert block.startswith(TAKE_SNAPSHOTS), f"no stand-in for {block}"
 
 
 def compact(sandbox: Sandbox, database: str) -> None:
@@ -433,7 +370,7 @@ def compact(sandbox: Sandbox, database: str) -> None:
 
 
 @pytest.mark.in_ci
-@pytest.mark.runs(PAGE, TAKE_SNAPSHOTS, RESTART_PODS)
+@pytest.mark.runs(PAGE, STOP_PODS, TAKE_SNAPSHOTS, GO_FORWARD)
 def test_the_steps_after_a_rollback_keep_a_compacted_database(
     make_sandbox: Make, releases: tuple[Release, Release]
 ) -> None:
@@ -458,9 +395,8 @@ def test_the_steps_after_a_rollback_keep_a_compacted_database(
 
     steps, *linked = linked_sections(ROOT / PAGE, "after-a-rollback").values()
     own_blocks = shell_blocks(steps)
-    assert {block_of(ROOT / PAGE, start) for start in (TAKE_SNAPSHOTS, RESTART_PODS)} < {
-        *own_blocks
-    }
+    starts = STOP_PODS, TAKE_SNAPSHOTS, GO_FORWARD
+    assert own_blocks == [block_of(ROOT / PAGE, start) for start in starts]
     for block in shell_blocks("".join(linked)) + own_blocks:  # at worst, each link comes first
         on_a_rolled_back_node(sandbox, block, new)
 

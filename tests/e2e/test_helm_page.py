@@ -30,7 +30,7 @@ PRUNE = "couchdiscover volume prune"
 SET = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h \\\n  --set config"
 REMOVE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 FORCE = "helm upgrade db charts/couchdb-cluster --force-conflicts"
-ENLARGE = "kubectl patch"
+
 STOP = "kubectl scale statefulset/db-couchdb --replicas=0"
 START = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h\n"
 ROLL_BACK = "helm rollback"
@@ -112,7 +112,7 @@ def test_a_pod_is_removed_unread_only_if_others_have_its_ranges(
 
 
 @pytest.mark.runs(PAGE, INSTALL, "kubectl get pods", "helm test", "kubectl get secret")
-@pytest.mark.runs(PAGE, SET, REMOVE, FORCE, ENLARGE, STOP, START, ROLL_BACK)
+@pytest.mark.runs(PAGE, SET, REMOVE, FORCE, STOP, START, ROLL_BACK)
 @pytest.mark.runs(PAGE, UNINSTALL, COME_BACK, REMOVE_PVCS, DELETE_ALL)
 @pytest.mark.runs(INSTALLING, "couchdiscover check", "job=run")
 def test_the_life_of_one_node(
@@ -125,7 +125,6 @@ def test_the_life_of_one_node(
     stop_and_start(terminal, namespace)  # first, to show that the later upgrades have no conflict
     set_and_remove_a_setting(terminal, namespace)
     resolve_a_conflict(terminal, namespace, cluster)
-    enlarge_the_volumes(terminal, namespace)
     end_a_pending_rollback(terminal, namespace, cluster)
     delete_for_good(terminal, namespace)
 
@@ -181,24 +180,6 @@ def resolve_a_conflict(terminal: Terminal, namespace: Namespace, cluster: Cluste
     assert_failed(upgrade, "Apply failed with 1 conflict")
     terminal.follow(PAGE, FORCE)
     assert namespace.get("statefulset", "db-couchdb")["metadata"]["labels"][label] != "edited"
-    assert_data(namespace)
-
-
-def enlarge_the_volumes(terminal: Terminal, namespace: Namespace) -> None:
-    """The test's StorageClass cannot expand volumes, so the patch only succeeds as a dry run."""
-    pods, statefulset = namespace.uids(FIRST), namespace.get("statefulset", "db-couchdb")
-    namespace.kubectl("create", "quota", "small", "--hard=requests.storage=20Gi")
-    terminal.fail(PAGE, ENLARGE)  # the quota refuses it even if the StorageClass does not
-    uid = namespace.get("statefulset", "db-couchdb")["metadata"]["uid"]
-    assert uid == statefulset["metadata"]["uid"]
-    namespace.kubectl("delete", "quota", "small")
-
-    output = terminal.follow(PAGE, ENLARGE, {"--patch": "--dry-run=client --output=yaml --patch"})
-    assert "storage: 50Gi" in output
-    (template,) = namespace.get("statefulset", "db-couchdb")["spec"]["volumeClaimTemplates"]
-    assert template["spec"]["resources"]["requests"]["storage"] == "50Gi"
-    assert namespace.uids(FIRST) == pods
-    assert "require_valid_user =" not in str(namespace.get("configmap", "db-couchdb")["data"])
     assert_data(namespace)
 
 

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.timeout(1800)
 
 GUIDE = "docs/how-to/kubernetes-nodes.md"
 PAGE = ROOT / GUIDE
+VOLUMES = "docs/how-to/volumes.md"
 DRAIN = "couchdiscover check --statefulset db-couchdb --wait"
 DRAIN_TWO = 'kubectl get node "$NODE" &&'
 REPLACE = 'couchdiscover volume replace "${POD:?}" --statefulset'
@@ -130,15 +131,16 @@ def test_with_one_pod_for_each_machine_the_budget_allows_a_drain(
     assert [namespace.count_own_documents(pod, "orders") for pod in pods] == [1] * machines
 
 
-@pytest.mark.runs(GUIDE, "NODE=", REPLACE, "kubectl rollout")
+@pytest.mark.runs(GUIDE, "NODE=")
+@pytest.mark.runs(VOLUMES, REPLACE, "kubectl rollout")
 def test_a_worker_dies_with_its_volume(
     namespace: Namespace, cluster: ClusterRelease, workers: list[str]
 ) -> None:
     assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
 
-    def assert_stops(start: str, pod: str, kept: str) -> None:
+    def assert_stops(page: Path, start: str, pod: str, kept: str) -> None:
         with pytest.raises(subprocess.CalledProcessError):
-            run_block(namespace, PAGE, start, POD=pod)
+            run_block(namespace, page, start, POD=pod)
         assert "deletionTimestamp" not in namespace.get(kept)["metadata"]
 
     def has_all_ranges() -> bool:
@@ -147,12 +149,13 @@ def test_a_worker_dies_with_its_volume(
 
     with writing_client(namespace, FIRST, "db-couchdb"), dead_machine(namespace, FIRST):
         assert f"Kubernetes node {workers[0]}" in cluster.helm("test", "db", "--logs").stdout
-        assert_stops(REPLACE, FIRST, f"pvc/data-{FIRST}")
+        assert_stops(ROOT / VOLUMES, REPLACE, FIRST, f"pvc/data-{FIRST}")
         assert namespace.ask(SECOND, "/single", "DELETE")["ok"]
         wait_until(has_all_ranges, 300)
-        assert_stops("NODE=", SECOND, f"node/{workers[1]}")  # its machine runs
-        for start in ("NODE=", REPLACE, "kubectl rollout"):
-            run_block(namespace, PAGE, start, POD=FIRST)
+        assert_stops(PAGE, "NODE=", SECOND, f"node/{workers[1]}")  # its machine runs
+        run_block(namespace, PAGE, "NODE=", POD=FIRST)
+        for start in (REPLACE, "kubectl rollout"):
+            run_block(namespace, ROOT / VOLUMES, start, POD=FIRST)
     namespace.assert_sessions_work(*PODS)
     cluster.succeed("test", "db")
 
@@ -179,7 +182,8 @@ def network_volume(namespace: Namespace, tmp_path: Path) -> Iterator[str]:
     namespace.kubectl("delete", "pv", name, "--wait=false")
 
 
-@pytest.mark.runs(GUIDE, "NODE=", "kubectl rollout")
+@pytest.mark.runs(GUIDE, "POD=", "NODE=")
+@pytest.mark.runs(VOLUMES, "kubectl rollout")
 def test_a_volume_on_network_storage_follows_its_pod(
     namespace: Namespace, network_volume: str, workers: list[str]
 ) -> None:
@@ -188,8 +192,9 @@ def test_a_volume_on_network_storage_follows_its_pod(
     assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
     namespace.ask(FIRST, "/single/_bulk_docs", "POST", {"docs": [{}] * documents})
     with writing_client(namespace, FIRST, "db-couchdb"), dead_machine(namespace, FIRST):
-        for start in ("NODE=", "kubectl rollout"):
+        for start in ("POD=", "NODE="):
             run_block(namespace, PAGE, start, POD=FIRST)
+        run_block(namespace, ROOT / VOLUMES, "kubectl rollout")
     assert namespace.get("pod", FIRST)["spec"]["nodeName"] != workers[0]
     assert namespace.get("pvc", f"data-{FIRST}")["spec"]["volumeName"] == network_volume
     assert namespace.ask(SECOND, "/single")["doc_count"] == documents

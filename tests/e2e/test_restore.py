@@ -27,19 +27,19 @@ PAGE = "docs/how-to/restore.md"
 VERIFY = "couchdiscover check"
 REPLACE_PVCS = "release="
 WITHOUT_HELM = ': "${STATEFULSET:?}"'
-START_AFTER_UNDO = "helm upgrade db"
+START_AFTER_UNDO = "PODS="
 SAVE_FILES = "mkdir"
 SAVE_HANDLES = "fields="
-CREATE_NAMESPACE = 'kubectl create namespace "${NAMESPACE'
+CREATE_NAMESPACE = "kubectl config set-context"
 IMPORT = "kubectl apply -f import.yaml"
 COPY_CREDENTIALS = "jq '.metadata.name"
 UNINSTALL = "values=$(helm"
-ATTACH = "couchdiscover volume attach"
+ATTACH = "couchdiscover volume attach --statefulset"
+ATTACH_SURVIVORS = "couchdiscover volume attach VOLUMES"
 PREPARE_CLONE = 'kubectl create namespace "${CLONE'
 ALLOW_COPY = "kubectl apply --namespace"
-ADOPT = "couchdiscover adopt --statefulset"
+ADOPT = "couchdiscover adopt -n"
 ADOPT_NAMES = "couchdiscover adopt --replications"
-NEW_COOKIE = "cookie="
 FORGET_CHECKPOINTS = "kubectl port-forward"
 CREATE_CLONE = 'kubectl --namespace "${CLONE:?}" apply'
 WAIT_FOR_JOB = 'kubectl --namespace "${CLONE:?}" wait'
@@ -49,7 +49,7 @@ PRINT_PASSWORD = 'kubectl --namespace "${NAMESPACE:?}" get'
 PROBLEMS = "docs/reference/problems.md"
 RESTART = "kubectl get pvc"
 SCALE_WITH_HELM = "kubectl get statefulset db-couchdb"
-SCALE_WITH_KUBECTL = "kubectl get statefulset STATEFULSET"
+
 
 pytestmark = pytest.mark.timeout(2400)
 
@@ -167,7 +167,9 @@ def assert_helm_manages_the_release(namespace: Namespace, cluster: ClusterReleas
 def undo_the_restore(reader: Reader, command: str) -> None:
     reader.paste(command)
     assert reader.namespace.pods() == []
-    reader.follow(PAGE, START_AFTER_UNDO, ADOPT)
+    reader.fail(PAGE, START_AFTER_UNDO)  # the backup's values are still set
+    image = reader.variables["COUCHDB_IMAGE"]
+    reader.follow(PAGE, START_AFTER_UNDO, ADOPT, PODS_BEFORE="1", IMAGE_BEFORE=image)
     assert reader.namespace.ask(POD, "/archive/later")["_id"] == "later"
     assert "orders" not in reader.namespace.ask(POD, "/_all_dbs")
 
@@ -308,6 +310,28 @@ def test_documents_password_and_uuid_survive_a_rename_and_the_loss_of_the_namesp
     assert namespace.ask(POD, "/")["uuid"] == uuid
 
 
+@pytest.mark.runs(PAGE, CREATE_NAMESPACE, ATTACH_SURVIVORS, "helm install")
+def test_a_volume_that_has_survived_its_namespace_has_more_than_the_backup(
+    reader: Reader, cluster: ClusterRelease
+) -> None:
+    namespace = reader.namespace
+    cluster.succeed(*cluster.installation("replicas=1"))
+    write_orders(reader)
+    take_backup(reader)
+    assert namespace.ask(POD, "/archive/later", "PUT", {})["ok"]
+    volume = namespace.get("pvc", PVC)["spec"]["volumeName"]
+    policy = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
+    namespace.kubectl("patch", "pv", volume, "--patch", policy)
+    namespace.kubectl("delete", f"namespace/{namespace.name}")
+
+    namespace.kubectl("create", "namespace", namespace.name)  # which must not stop the block
+    reader.filling_in(VOLUMES=volume).follow(
+        PAGE, CREATE_NAMESPACE, ATTACH_SURVIVORS, "helm install"
+    )
+    assert_noted_numbers(reader)
+    assert namespace.ask(POD, "/archive/later")["_id"] == "later"
+
+
 def install_with_index_pvc(namespace: Namespace) -> None:
     """Applies an example with one pod, whose first PVC is for the view indexes."""
     namespace.create_credentials()
@@ -350,55 +374,6 @@ def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> No
     assert_noted_numbers(reader)
     assert namespace.get("pvc", f"views-{pod}")["metadata"]["uid"] != indexes
     assert archive_and_query("new") == ["new"] * 10
-
-
-@pytest.mark.runs(PAGE, NEW_COOKIE)
-@pytest.mark.runs(PROBLEMS, SCALE_WITH_KUBECTL)
-def test_a_clone_is_separated_from_its_original(
-    reader: Reader, cluster: ClusterRelease, other_namespace: Namespace
-) -> None:
-    original, third = reader.namespace, other_namespace
-    for release in (cluster, replace(cluster, namespace=third.name)):
-        release.succeed(*release.installation("replicas=1", "networkPolicy.enabled=false"))
-    write_orders(reader)
-    take_backup(reader)
-
-    # The clone gets the original's cookie, and a policy without any effect.
-    policy = Path("networkpolicy.yaml")
-    policy.write_text(policy.read_text().replace("io/name: couchdb", "io/name: nothing"))
-    clone = prepare_clone(reader)
-    secret = original.get("secret", "db-couchdb") | {"metadata": {"name": "couchdb-admin"}}
-    clone.kubectl("create", "--filename=-", text=json.dumps(secret))
-    reader.follow(PAGE, CREATE_CLONE)
-    clone.wait_for_job("couchdiscover").expect(6)
-    wait_until(lambda: len(original.ask(POD, "/_membership")["cluster_nodes"]) == 2, 120)
-    assert original.ask(POD, "/meanwhile?n=1&q=2", "PUT")["ok"]
-    original.ask(POD, "/meanwhile/_bulk_docs", "POST", {"docs": [{}] * 30})
-    assert original.count_own_documents(POD, "meanwhile") < 30
-
-    copy_database("meanwhile", (original, POD), (third, POD))
-    listed = reader.filling_in(POD=POD, DATABASE="meanwhile").follow(PROBLEMS, "pod=POD map=")
-    reader.filling_in(REVISION=json.loads(listed)["_rev"]).follow(PROBLEMS, "revision=")
-    wait_until(lambda: "meanwhile" not in clone.ask("couchdb-0", "/_all_dbs"), 60)
-
-    host = f"couchdb-0.couchdb.{clone.name}.svc.cluster.local"
-    in_clone = reader.filling_in(STATEFULSET="couchdb", NUMBER="0")
-    in_clone.replacements = {"kubectl ": f"kubectl --namespace={clone.name} "}
-    reader.filling_in(POD=POD, NAME=host).fail(PROBLEMS, "pod=POD member=")  # the clone still runs
-    in_clone.follow(PROBLEMS, SCALE_WITH_KUBECTL)
-    clone.wait_for_no_pods()
-    reader.filling_in(POD=POD, NAME=host).follow(PROBLEMS, "pod=POD member=")
-    copy_database("meanwhile", (third, POD), (original, POD))
-    assert "Documents: 30" in reader.follow(PAGE, VERIFY, DATABASE="meanwhile")
-
-    reader.fail(PAGE, NEW_COOKIE, FAILING="patch secret")
-    assert clone.get("statefulset", "couchdb")["spec"]["replicas"] == 0
-    reader.follow(PAGE, NEW_COOKIE)
-    for side, pod in ((clone, "couchdb-0"), (original, POD)):
-        assert len(side.ask(pod, "/_membership")["cluster_nodes"]) == 1
-        assert side.ask(pod, "/orders")["doc_count"] == 20
-        assert side.ask(pod, "/orders", "DELETE")["ok"]  # must not reach the other side
-    reader.follow(PAGE, DELETE_CLONE)
 
 
 @pytest.mark.runs(PROBLEMS, SCALE_WITH_HELM)

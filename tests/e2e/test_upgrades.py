@@ -5,7 +5,6 @@ the same CouchDB, stands in for the other release. tests/diagnose/test_rollback.
 happens to the data with two real releases.
 """
 
-from concurrent.futures import ThreadPoolExecutor
 from subprocess import CalledProcessError
 
 import pytest
@@ -13,8 +12,7 @@ import pytest
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import OUR_IMAGE, ROOT
 from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, assert_failed
-from tests.support.pages.blocks import block_of
-from tests.support.pages.guide_reader import cluster_shell, run_block
+from tests.support.pages.guide_reader import run_block
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/upgrades.md"
@@ -26,17 +24,12 @@ UPGRADE_FROM_33 = (
     "couchdiscover check --statefulset db-couchdb &&\n"
     "  helm upgrade db charts/couchdb-cluster --reuse-values"
 )
-GO_BACK = (
-    "couchdiscover check --statefulset db-couchdb &&\n"
-    '  helm upgrade db charts/couchdb-cluster --set image="$OLD'
-)
+GO_BACK = "helm upgrade db charts/couchdb-cluster --set image"
+END_A_HANGING_ROLLOUT = "helm upgrade db charts/couchdb-cluster --reuse-values --no-hooks"
 VERIFY = "couchdiscover run"
 REMOVE_SETTINGS = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 GO_FORWARD = "helm upgrade db charts/couchdb-cluster --server-side"
-DELETE_PODS = "image="
-PREPARE_VOLUMES = "kubectl get pod"
-REPLACE_ONE_OF_TWO = "couchdiscover check --statefulset db-couchdb --all-copies"
-RESET_STRATEGY = "if kubectl get statefulset"
+STOP_PODS = "kubectl get statefulset"
 
 CHEAP_HASHES = "config.chttpd_auth.iterations=10"
 """Saves the time that CouchDB spends on the password at each of the many restarts."""
@@ -63,10 +56,6 @@ def count_settings(namespace: Namespace) -> int:
     return sum(namespace.ask(pod, path) == "false" for pod in PODS for path in paths)
 
 
-def volumes(namespace: Namespace) -> set[str]:
-    return {pvc["metadata"]["uid"] for pvc in namespace.get("pvc")["items"]}
-
-
 def upgrade_from_33(namespace: Namespace, new: str) -> None:
     paste(namespace, UPGRADE_FROM_33, NEW_IMAGE=new)
     assert count_settings(namespace) == len(PODS) * len(SETTINGS)
@@ -87,42 +76,35 @@ def recover_from_a_rollback(namespace: Namespace, cluster: ClusterRelease, new: 
         with pytest.raises(CalledProcessError):
             paste(namespace, start, NEW_IMAGE=new)
     assert cluster.succeed("history", "db").count("\n") == 4, "a heading and three revisions"
-    impatient = block_of(ROOT / PAGE, DELETE_PODS).replace("5m", "1s")
-    with pytest.raises(CalledProcessError):
-        cluster_shell(namespace).paste(impatient, NEW_IMAGE=new).check()
     assert namespace.uids(*PODS) == uids
+
+    paste(namespace, STOP_PODS)
+    assert namespace.get(STATEFULSET)["status"]["replicas"] == 0
     unforced = cluster.helm("upgrade", "db", str(CLUSTER_CHART), "--reuse-values", "--no-hooks")
     assert_failed(unforced, "conflict")
-
-    with ThreadPoolExecutor(1) as pool:
-        helm = pool.submit(paste, namespace, GO_FORWARD, NEW_IMAGE=new)
-        paste(namespace, DELETE_PODS, NEW_IMAGE=new)
-        helm.result()
-    assert namespace.uids(FIRST) == uids[:1]
+    paste(namespace, GO_FORWARD, NEW_IMAGE=new, PODS="2")
     assert_serves(namespace, new)
 
 
-def replace_the_volumes(namespace: Namespace, old: str) -> None:
-    uids, previous = namespace.uids(*PODS), volumes(namespace)
+def go_back(namespace: Namespace, cluster: ClusterRelease, old: str, new: str) -> None:
     with pytest.raises(CalledProcessError):  # the hook refuses, so no pod needs this image
         paste(namespace, GO_BACK, OLD_IMAGE="localhost/missing:3.3.3")
     assert "Going back could lose" in namespace.kubectl("logs", "job/db-couchdiscover-before")
-    paste(namespace, PREPARE_VOLUMES, OLD_IMAGE=old)
-    assert namespace.uids(*PODS) == uids
-
-    paste(namespace, REPLACE_ONE_OF_TWO, POD=LAST)
-    assert "Nothing was changed" in run_block(namespace, ROOT / PAGE, RESET_STRATEGY)
-    assert namespace.get(STATEFULSET)["spec"]["updateStrategy"] == {"type": "OnDelete"}
-    paste(namespace, REPLACE_ONE_OF_TWO, POD=FIRST)
-    paste(namespace, RESET_STRATEGY)
-    assert "partition" in namespace.get(STATEFULSET)["spec"]["updateStrategy"]["rollingUpdate"]
-    assert volumes(namespace).isdisjoint(previous)
+    paste(namespace, GO_BACK, OLD_IMAGE=old)
     assert_serves(namespace, old)
+
+    upgrade = "upgrade", "db", str(CLUSTER_CHART), "--reuse-values", "--wait", "--timeout=30s"
+    assert cluster.helm(*upgrade, "--set=image=localhost/missing:3.5.2").returncode
+    wait_until(lambda: "ImagePull" in namespace.kubectl("get", "pods"), 240, pause=2)
+    paste(namespace, END_A_HANGING_ROLLOUT, OLD_IMAGE=old, PODS="2")
+    assert_serves(namespace, old)
+    paste(namespace, UPGRADE, NEW_IMAGE=new)
+    assert_serves(namespace, new)
 
 
 @pytest.mark.timeout(2400)
-@pytest.mark.runs(PAGE, UPGRADE, UPGRADE_FROM_33, VERIFY, REMOVE_SETTINGS, GO_FORWARD, DELETE_PODS)
-@pytest.mark.runs(PAGE, GO_BACK, PREPARE_VOLUMES, REPLACE_ONE_OF_TWO, RESET_STRATEGY)
+@pytest.mark.runs(PAGE, UPGRADE, UPGRADE_FROM_33, VERIFY, REMOVE_SETTINGS, STOP_PODS, GO_FORWARD)
+@pytest.mark.runs(PAGE, GO_BACK, END_A_HANGING_ROLLOUT)
 def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease) -> None:
     old, new = cluster.couchdb_image, namespace.images[f"{OUR_IMAGE}/couchdb"]
     cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))
@@ -131,6 +113,4 @@ def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease) -> None:
 
     upgrade_from_33(namespace, new)
     recover_from_a_rollback(namespace, cluster, new)
-    replace_the_volumes(namespace, old)
-    paste(namespace, UPGRADE, NEW_IMAGE=new)  # Helm has no conflict after the patches
-    assert_serves(namespace, new)
+    go_back(namespace, cluster, old, new)

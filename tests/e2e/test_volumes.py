@@ -16,13 +16,16 @@ from tests.support.pages.guide_reader import Reader
 
 PAGE = "docs/how-to/volumes.md"
 LIST = "couchdiscover volume list"
-REPLACE = "couchdiscover volume replace db-couchdb-1"
+REPLACE = 'couchdiscover volume replace "${POD:?}" --statefulset'
+REPLACE_ANYWAY = 'couchdiscover volume replace "${POD:?}" --accept-data-loss'
 PRUNE = "couchdiscover volume prune --statefulset"
 PRUNE_ALL = "couchdiscover volume prune --delete --"
 ATTACH = "couchdiscover volume attach"
 DESTROY = 'couchdiscover volume prune --delete "'
 REMOVE = "couchdiscover volume replace db-couchdb-3"
-DISK = "kubectl exec"
+DISK = "couchdiscover check"
+ENLARGE = "kubectl patch"
+START = "kubectl scale"
 RECREATE = "kubectl get storageclass"
 FIRST, POD, LAST = "db-couchdb-0", "db-couchdb-1", "db-couchdb-3"
 DOCUMENTS = 200
@@ -71,39 +74,79 @@ def second_class(namespace: Namespace) -> Iterator[str]:
         namespace.kubectl("delete", "storageclass", name)
 
 
-@pytest.mark.runs(PAGE, LIST, REPLACE, ATTACH, DESTROY, DISK, RECREATE)
-def test_a_volume_is_replaced_brought_back_and_moved_to_another_class(
+@pytest.mark.runs(PAGE, LIST, REPLACE, REPLACE_ANYWAY, ATTACH, DISK)
+def test_a_volume_is_replaced_and_brought_back(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
     install_with_orders(namespace, cluster)
     write(namespace, "/single", "?n=1&q=3")
-    old = volume_of(namespace, POD)
-    assert "/opt/couchdb/data" in reader.follow(PAGE, DISK)
+    old, reader.variables["POD"] = volume_of(namespace, POD), POD
+    assert "The write test passed on 3 nodes." in reader.follow(PAGE, DISK)
     assert f"These databases depend on {POD}: single." in reader.fail(PAGE, REPLACE)
 
-    reader.replacements = {REPLACE: f"{REPLACE} --accept-data-loss"}
-    assert f"volume attach {old} " in reader.follow(PAGE, REPLACE)
-    reader.replacements = {}
+    replaced = reader.follow(PAGE, REPLACE_ANYWAY)
+    assert f"volume attach {old} " in replaced
+    assert "machine is dead" not in replaced
     assert namespace.count_own_documents(POD, "orders") == DOCUMENTS > count(namespace, "/single")
     assert re.search(rf"{POD} +- +{old} .* kept by replace", reader.follow(PAGE, LIST))
 
+    assert "--accept-data-loss" in reader.fail(PAGE, ATTACH, VOLUME=old)
+    reader.replacements = {ATTACH: f"{ATTACH} --accept-data-loss"}
     reader.follow(PAGE, ATTACH, VOLUME=old)
     assert volume_of(namespace, POD) == old
     assert count(namespace, "/single") == DOCUMENTS
 
-    namespace.ask(FIRST, "/single", "DELETE")
+
+@pytest.mark.runs(PAGE, ENLARGE, RECREATE, REPLACE, ATTACH, START, DESTROY)
+def test_a_pod_moves_to_a_larger_volume_of_another_class_and_back(
+    namespace: Namespace, cluster: ClusterRelease, reader: Reader
+) -> None:
+    install_with_orders(namespace, cluster)
+    old, pods = volume_of(namespace, POD), namespace.uids(FIRST, POD)
+    smaller = json.dumps({"spec": {"capacity": {"storage": "10Gi"}}})
+    namespace.kubectl("patch", "pv", old, "--patch", smaller)
+    reader.variables |= {"POD": POD, "PODS": "3", "SIZE": "12Gi"}
+    reader.replacements = {"--patch": "--dry-run=client --output=yaml --patch"}
+    assert "storage: 12Gi" in reader.follow(PAGE, ENLARGE)  # our class cannot expand volumes
+
     with second_class(namespace) as name:
-        reader.follow(PAGE, RECREATE, CLASS=name, SIZE="12Gi")
+        reader.fail(PAGE, RECREATE, CLASS=name)
+        reader.follow(PAGE, RECREATE, CLASS=name, COUCHDB_IMAGE=cluster.couchdb_image)
+        assert namespace.uids(FIRST, POD) == pods
         assert f"The other nodes have all ranges of {POD}." in reader.follow(PAGE, REPLACE)
     new = namespace.get("pvc", f"data-{POD}")["spec"]
     assert (new["storageClassName"], new["resources"]["requests"]["storage"]) == (name, "12Gi")
     assert namespace.count_own_documents(POD, "orders") == DOCUMENTS
 
-    assert "This only finishes the replacement" in reader.follow(PAGE, REPLACE)
-    assert volume_of(namespace, POD) == new["volumeName"]
-    assert policy_of(namespace, old) == "Retain"
-    reader.follow(PAGE, DESTROY, VOLUME=old)
-    assert policy_of(namespace, old) == "Delete"
+    assert "Start StatefulSet db-couchdb with 3 pods" in reader.follow(PAGE, ATTACH, VOLUME=old)
+    reader.follow(PAGE, START)
+    assert volume_of(namespace, POD) == old
+    assert namespace.count_own_documents(POD, "orders") == DOCUMENTS
+    assert policy_of(namespace, new["volumeName"]) == "Retain"
+    reader.follow(PAGE, DESTROY, VOLUME=new["volumeName"])
+    assert policy_of(namespace, new["volumeName"]) == "Delete"
+
+
+@pytest.mark.runs(PAGE, LIST, START)
+def test_three_deleted_pvcs_are_rescued(
+    namespace: Namespace, cluster: ClusterRelease, reader: Reader
+) -> None:
+    install_with_orders(namespace, cluster)
+    write(namespace, "/single", "?n=1&q=3")
+    pods = [f"db-couchdb-{number}" for number in range(3)]
+    volumes = [volume_of(namespace, pod) for pod in pods]
+    policy = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})
+    namespace.kubectl("patch", "pv", *volumes, "--patch", policy)
+    namespace.kubectl("delete", "pvc", "--all", "--wait=false")
+    assert namespace.couchdiscover("check", "-s", "db-couchdb")["reason"] == "pvc_deleted"
+
+    (rescue,) = re.findall(r"To rescue their volumes, run `(.*)`", reader.follow(PAGE, LIST))
+    assert "Start StatefulSet db-couchdb with 3 pods" in reader.paste(rescue)
+    reader.follow(PAGE, START, PODS="3")
+
+    assert [volume_of(namespace, pod) for pod in pods] == volumes
+    assert count(namespace, "/orders") == count(namespace, "/single") == DOCUMENTS
+    cluster.upgrade("replicas=4")  # Helm has no conflict
 
 
 @pytest.mark.runs(PAGE, PRUNE, PRUNE_ALL, REMOVE)

@@ -1,6 +1,6 @@
 """Guards against an alert rule that fires at the wrong time, or never.
 
-The rule is taken from docs/how-to/helm.md and evaluated with the real ``promtool``.
+The rules are taken from docs/how-to/helm.md and evaluated with the real ``promtool``.
 """
 
 import re
@@ -18,6 +18,8 @@ pytestmark = pytest.mark.slow
 
 OURS, OTHER = "default/db-couchdb", "default/other-couchdb"
 """The label ``job`` that the Prometheus operator gives the targets of a PodMonitor."""
+
+Series = list[dict[str, str]]
 
 UNPACK = """
 mkdir -p lists/partial
@@ -40,7 +42,7 @@ def promtool(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(folder / "usr" / "bin" / "promtool")
 
 
-def pod(ordinal: int, connected: str, job: str = OURS) -> list[dict[str, str]]:
+def pod(ordinal: int, connected: str, job: str = OURS) -> Series:
     """Returns the series of one of three members. ``connected`` is in promtool's notation, with a
     value for each minute: ``3x9`` is ten times 3."""
     labels = f'job="{job}", pod="db-couchdb-{ordinal}"'
@@ -61,9 +63,56 @@ def pod(ordinal: int, connected: str, job: str = OURS) -> list[dict[str, str]]:
         pytest.param(pod(0, "3x20") + pod(0, "1x20", OTHER), 0, id="another release is broken"),
     ],
 )
-def test_when_it_fires(
-    promtool: str, tmp_path: Path, series: list[dict[str, str]], alerts: int
+def test_when_members_are_missing(
+    promtool: str, tmp_path: Path, series: Series, alerts: int
 ) -> None:
+    assert_fires(promtool, tmp_path, series, "CouchDBMembersMissing", alerts)
+
+
+def sidecar(restarts: str, reason: str, pod: str = "db-couchdb-1") -> Series:
+    """Returns what kube-state-metrics says about CouchDB's container."""
+    labels = f'namespace="default", pod="{pod}", container="couchdb", uid="1"'
+    start = "kube_pod_init_container_status"
+    return [
+        {"series": f"{start}_restarts_total{{{labels}}}", "values": restarts},
+        {
+            "series": f'{start}_last_terminated_reason{{{labels}, reason="{reason}"}}',
+            "values": "1x20",
+        },
+    ]
+
+
+def disk(available: int, pvc: str = "data-db-couchdb-1") -> Series:
+    """Returns what the kubelet says about a volume of 100 bytes."""
+    labels = f'namespace="default", persistentvolumeclaim="{pvc}", node="worker"'
+    return [
+        {"series": f"kubelet_volume_stats_{name}_bytes{{{labels}}}", "values": f"{size}x20"}
+        for name, size in {"available": available, "capacity": 100}.items()
+    ]
+
+
+@pytest.mark.parametrize(
+    ("series", "name", "alerts"),
+    [
+        pytest.param(sidecar("0x15 1x4", "Error"), "Restarted", 1, id="a crash"),
+        pytest.param(sidecar("3x20", "Error"), "Restarted", 0, id="old crashes"),
+        pytest.param(sidecar("0x15 1x4", "Error", "a-couchdb-1"), "Restarted", 0, id="another's"),
+        pytest.param(sidecar("0x15 1x4", "OOMKilled"), "OutOfMemory", 1, id="a kill"),
+        pytest.param(sidecar("0x15 1x4", "Error"), "OutOfMemory", 0, id="no kill"),
+        pytest.param(sidecar("1x20", "OOMKilled"), "OutOfMemory", 0, id="an old kill"),
+        pytest.param(disk(20), "DiskFillsUp", 1, id="little room"),
+        pytest.param(disk(30), "DiskFillsUp", 0, id="enough room"),
+        pytest.param(disk(20, "data-a-couchdb-1"), "DiskFillsUp", 0, id="another's disk"),
+    ],
+)
+def test_when_the_container_or_its_disk_is_in_trouble(
+    promtool: str, tmp_path: Path, series: Series, name: str, alerts: int
+) -> None:
+    assert_fires(promtool, tmp_path, series, f"CouchDB{name}", alerts)
+
+
+def assert_fires(promtool: str, tmp_path: Path, series: Series, name: str, alerts: int) -> None:
+    """Asserts how many alerts of this name are firing after 20 minutes."""
     section = HELM_GUIDE.read_text().partition("## Metrics")[2]
     (tmp_path / "values.yaml").write_text(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[0])
     objects = render(CLUSTER_CHART, f"--values={tmp_path}/values.yaml")
@@ -72,7 +121,7 @@ def test_when_it_fires(
         yaml.safe_dump(objects["PrometheusRule/db-couchdb"]["spec"])
     )
     firing = {
-        "expr": 'count(ALERTS{alertstate="firing"}) or vector(0)',
+        "expr": f'count(ALERTS{{alertname="{name}", alertstate="firing"}}) or vector(0)',
         "eval_time": "20m",
         "exp_samples": [{"labels": "{}", "value": alerts}],
     }

@@ -110,13 +110,14 @@ def edits_of_helms_objects(page: str) -> list[str]:
     """Returns the commands that take a field from Helm 4, which then refuses to change it.
 
     Two edits are harmless. The chart does not set ``updateStrategy``, and scaling to 0 and back
-    leaves ``replicas`` without an owner.
+    leaves ``replicas`` without an owner, also if ``volume attach`` has scaled to 0.
     """
     edits = [edit for command in commands(page) for edit in EDIT.findall(command)]
     edits = [edit for edit in edits if OBJECT_OF_HELM.search(edit)]
+    first = "--replicas=0" if "Start StatefulSet db-couchdb" in page else ""
     return [
         edit
-        for previous, edit in pairwise(["", *edits])
+        for previous, edit in pairwise([first, *edits])
         if '{"spec": {"updateStrategy"' not in edit
         if not ("--replicas=" in edit and "--replicas=0" in previous + edit)
     ]
@@ -241,6 +242,56 @@ def test_each_spelling_that_takes_a_volume_is_found() -> None:
     assert all(ways_to_take_a_volume(f"```sh\nkubectl {words}\n```") for words in wrong)
     assert not ways_to_take_a_volume("`kubectl get pvc a && kubectl delete pod a`")
     assert not ways_to_take_a_volume("`kubectl patch pvc a`")
+
+
+UPGRADE_WITHOUT_HOOKS = re.compile(r"helm upgrade [^\n|&;]*--no-hooks[^\n|&;]*")
+
+
+def unguarded_upgrades(page: str) -> list[str]:
+    upgrades = (
+        each for command in commands(page) for each in UPGRADE_WITHOUT_HOOKS.findall(command)
+    )
+    return [each for each in upgrades if not ("--set replicas=" in each and "--set image=" in each)]
+
+
+@pytest.mark.parametrize("page", GUIDES + READMES)
+def test_an_upgrade_without_hooks_names_the_replicas_and_the_image(page: str) -> None:
+    """``--reuse-values`` takes the last successful values. After a failed upgrade, that can remove
+    pods without a drain, or go back to CouchDB 3.3, and only the hooks would object."""
+    assert unguarded_upgrades((ROOT / page).read_text()) == []
+
+
+def test_each_upgrade_without_hooks_is_found() -> None:
+    start = "```sh\nhelm upgrade db chart --reuse-values \\\n --no-hooks"
+    assert unguarded_upgrades(f"{start} --set replicas=3 && echo --set image=a\n```")
+    assert not unguarded_upgrades(f"{start} --set replicas=3 \\\n --set image=a\n```")
+
+
+WAY_BACK = re.compile(r"\b(?:go(?:ing)? back|roll ?back|undo|rescue|restore)\b", re.IGNORECASE)
+CHECK_FIRST = re.compile(r"couchdiscover check [^\n]*&&")
+
+
+def ways_back_that_need_health(page: str) -> list[str]:
+    """Returns the blocks that begin with ``check &&``, below a heading that promises a way back."""
+    found, headings = list[str](), dict[str, str]()
+    for token, following in pairwise([*MarkdownIt().parse(page), None]):
+        if token and following and token.type == "heading_open":
+            headings = {tag: text for tag, text in headings.items() if "h1" < tag < token.tag}
+            headings[token.tag] = following.content
+        elif token and token.info == "sh" and WAY_BACK.search(" ".join(headings.values())):
+            found += filter(CHECK_FIRST.match, [token.content.replace("\\\n", " ")])
+    return found
+
+
+@pytest.mark.parametrize("page", GUIDES)
+def test_a_way_back_works_on_a_broken_cluster(page: str) -> None:
+    assert ways_back_that_need_health((ROOT / page).read_text()) == []
+
+
+def test_a_check_is_found_only_before_a_way_back() -> None:
+    block = "```sh\ncouchdiscover check -s db && helm upgrade db chart\n```\n"
+    assert ways_back_that_need_health(f"## Go back\n### With Helm\n{block}")
+    assert not ways_back_that_need_health(f"## Go back\n## Upgrade\n{block}")
 
 
 def test_the_examples_contain_no_shell_script() -> None:

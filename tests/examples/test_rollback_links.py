@@ -27,7 +27,7 @@ def sections_that_read(page: Path, anchor: str) -> set[str]:
 
 def test_no_step_after_a_rollback_leads_to_a_read() -> None:
     steps = linked_sections(PAGE, "after-a-rollback")["upgrades.md#after-a-rollback"]
-    assert "kubectl delete pod" in steps, "the section must last until 3.3 is gone"
+    assert "NEW_IMAGE" in steps, "the section must last until 3.3 is gone"
     assert sections_that_read(PAGE, "after-a-rollback") == set()
 
 

@@ -4,13 +4,16 @@ A command that changes something goes through ``_Operator.carry_out``:
 
 1. It plans from a reading of Kubernetes, and ends there if this is a dry run.
 2. It has Kubernetes try out each step, so that a missing permission shows before any change.
-3. It shows the plan, asks, and plans again, because pods may have come or gone meanwhile.
-4. It applies the steps.
+3. It shows the plan, and asks.
+4. It takes the turn from any other command (``apply.py``), and plans again, because pods may have
+   come or gone meanwhile.
+5. It applies the steps. Volumes are destroyed last, after any refill.
 """
 
 import select
 import shlex
 import sys
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -20,8 +23,8 @@ import typer
 from msgspec.structs import replace
 
 from couchdiscover.commands.volume import nodes, plan
-from couchdiscover.commands.volume.apply import apply_plan, rehearse
-from couchdiscover.commands.volume.inventory import Inventory, stamp
+from couchdiscover.commands.volume.apply import PlanApplier
+from couchdiscover.commands.volume.inventory import Inventory
 from couchdiscover.commands.volume.plan import Plan
 from couchdiscover.commands.volume.steps import DeletePvc, DestroyVolume
 from couchdiscover.engine.loop import converge
@@ -45,6 +48,7 @@ def list_volumes(session: Session) -> str:
     """Runs ``volume list``."""
     operator = _Operator(session, needs_volumes=False)
     inventory, drained = operator.read(), set[str]()
+    session.warn(plan.warn_of_deleted_pvcs(inventory))
     try:
         drained = nodes.find_drained(session, plan.spare_pvcs(inventory))
     except CouchdiscoverError as error:
@@ -84,7 +88,7 @@ def prune(session: Session) -> str:
     pvcs = counted(sum(isinstance(step, DeletePvc) for step in done.steps), "PVC")
     if not settings.delete:
         return operator.last_line(f"Removed {pvcs}.", done)
-    if not inventory.volumes:
+    if not inventory.sees_volumes:
         return f"Removed {pvcs}. Their volumes' reclaim policy decides whether the data stays."
     volumes = counted(sum(isinstance(step, DestroyVolume) for step in done.steps), "volume")
     return f"Removed {pvcs}, and told Kubernetes to destroy {volumes}. This cannot be undone."
@@ -92,32 +96,20 @@ def prune(session: Session) -> str:
 
 def replace_volumes(session: Session) -> str:
     """Runs ``volume replace``."""
-    operator, settings = _Operator(session), session.settings
+    settings = session.settings
+    operator = _Operator(session, needs_volumes=not settings.delete)
     inventory = operator.read()
-    done = operator.carry_out(inventory, plan.plan_replace, partial(_check_loss, session))
-    for pod, (annotation, task) in zip(settings.names, done.tasks.items(), strict=True):
-        if task.began < inventory.now or task.ended:
-            since, advice = stamp(task.began), plan.forget(inventory, annotation)
-            text = f"This only finishes the replacement of {pod} that began at {since}."
-            session.warn([f"{text} To replace its new volume, too, first {advice}."])
     running = [pod for pod in settings.names if pod in inventory.expected_pods]
+    # Empty pods must not form a cluster of their own, unless no other pod is left.
+    state = ClusterState.EXISTING if len(running) < inventory.replicas else ClusterState.AUTO
+    refill = partial(operator.wait_for_cluster, running, state)
+    done = operator.carry_out(inventory, plan.plan_replace, before_destroying=refill)
+    if settings.dry_run:
+        return operator.last_line("There is nothing to replace.", done)
     result = f"These pods will start with empty volumes: {join_names(settings.names)}."
-    if running and not settings.dry_run:
-        # Empty pods must not form a cluster of their own, unless no other pod is left.
-        state = ClusterState.EXISTING if len(running) < inventory.replicas else ClusterState.AUTO
-        operator.wait_for_cluster(running, state)
+    if running:
         result = f"These pods have new volumes, and the cluster is ready: {join_names(running)}."
-    operator.end_tasks(done)
-    return operator.last_line("There is nothing to replace." if settings.dry_run else result, done)
-
-
-def _check_loss(session: Session, wanted: Plan) -> None:
-    """Raises Unsafe unless the other nodes have all ranges of the pods, or the user insists."""
-    if wanted.pods and (doubt := nodes.doubt_about_loss(session, wanted.pods)):
-        if not session.settings.accept_data_loss:
-            session.history.needs_whole_message = True
-            raise Unsafe(f"{doubt} Nothing was changed. To go on anyway, add --accept-data-loss.")
-        session.warn([doubt])
+    return operator.last_line(result, done)
 
 
 def attach(session: Session) -> str:
@@ -127,12 +119,10 @@ def attach(session: Session) -> str:
     after = operator.read()
     when = "now" if done.steps else "already"
     result = f"These pods have the volumes {when}: {join_names(done.pods)}."
-    running = [pod for pod in done.pods if pod in after.expected_pods]
-    if running and not session.settings.dry_run:
-        operator.wait_for_cluster(running, ClusterState.EXISTING)
-    elif after.replicas == 0:
-        result += f" {_how_to_start(after, 'its pods')}"
-    operator.end_tasks(done)
+    operator.wait_for_cluster([pod for pod in done.pods if pod in after.expected_pods])
+    if after.replicas == 0:
+        with_pvc = {after.pod_of(pvc.metadata.name) for pvc in after.own_pvcs}
+        result += f" {_how_to_start(after, done.replicas or len(with_pvc))}"
     return operator.last_line(result, done)
 
 
@@ -148,13 +138,12 @@ def restore(session: Session) -> str:
         given = f"{counted(len(snapshots), 'snapshot')} for {inventory.replicas} pods"
         session.warn([f"You have named {given}. Go on only if the backup has no more."])
     done = operator.carry_out(inventory, partial(plan.plan_restore, snapshots=snapshots))
-    operator.end_tasks(done)
-    start = _how_to_start(inventory, counted(len(done.pods), "pod"))
+    start = _how_to_start(inventory, len(done.pods))
     return operator.last_line(f"The PVCs are made from the snapshots. {start}", done)
 
 
-def _how_to_start(inventory: Inventory, pods: str) -> str:
-    verb = "Start" if inventory.statefulset else "Create"
+def _how_to_start(inventory: Inventory, replicas: int) -> str:
+    verb, pods = "Start" if inventory.statefulset else "Create", counted(replicas, "pod")
     return f"{verb} StatefulSet {inventory.name} with {pods}, and run `couchdiscover adopt`."
 
 
@@ -179,66 +168,77 @@ class _Operator:
             storage.pvcs.all(),
         )
         try:
-            volumes = storage.volumes.all()
+            volumes, sees_volumes = storage.volumes.all(), True
         except Forbidden as error:
             if self._needs_volumes:
-                raise Forbidden(f"{error} Without it, the volumes cannot be kept.") from None
-            volumes = {}
-            self._session.warn([f"Cannot see kept volumes. {error}"])
-        now = datetime.now(UTC).replace(microsecond=0)
-        return Inventory(storage.namespace, name, statefulset, pods, pvcs, volumes, now)
+                other = "`couchdiscover volume replace --delete`, or `prune` with that option"
+                raise Forbidden(
+                    f"{error} Without it, no volume can be kept: use {other}."
+                ) from None
+            volumes, sees_volumes = {}, False
+            self._session.warn([f"Cannot see or keep volumes. {error}"])
+        now = datetime.fromtimestamp(int(time.time()), UTC)
+        return Inventory(
+            storage.namespace, name, statefulset, pods, pvcs, volumes, sees_volumes, now
+        )
 
     def carry_out(
         self,
         inventory: Inventory,
         make_plan: Callable[[Inventory, Settings], Plan],
-        check: Callable[[Plan], None] = lambda _: None,
+        before_destroying: Callable[[], None] = lambda: None,
     ) -> Plan:
-        """Plans, asks and applies. ``check`` can refuse a plan before it is shown."""
-        settings, wanted = self._session.settings, make_plan(inventory, self._session.settings)
+        """Plans, checks, asks and applies."""
+        session, wanted = self._session, make_plan(inventory, self._session.settings)
         for _ in range(PLANS):
-            check(wanted)
+            nodes.check_plan(session, inventory, wanted)
+            applier = PlanApplier(session, self.storage, inventory, self._read_once)
             if not wanted.steps:
-                return wanted
-            self._get_approval(inventory, wanted)
-            latest = make_plan(replace(self.read(), now=inventory.now), settings)
+                session.warn(wanted.warnings)
+                break
+            self._get_approval(applier, inventory, wanted)
+            applier.take_turn()
+            approved, relied_on = wanted, _reliable(inventory, wanted)
+            inventory = replace(self.read(), now=inventory.now)
+            wanted = make_plan(inventory, session.settings)
             # Fewer steps are normal in a repeated run, as Kubernetes catches up with the first.
-            if {*latest.steps} <= {*wanted.steps} and latest.relies_on >= wanted.relies_on:
-                apply_plan(self._session, self.storage, latest.steps)
-                return latest
+            if {*wanted.steps} <= {*approved.steps} and _reliable(inventory, approved) >= relied_on:
+                break
             LOGGER.info("Pods or volumes have changed meanwhile, so there is a new plan.")
-            wanted = latest
-        raise Incomplete("Pods or volumes keep changing. Run the command again later.")
+        else:
+            raise Incomplete("Pods or volumes keep changing. Run the command again later.")
+        applier.apply(step for step in wanted.steps if not isinstance(step, DestroyVolume))
+        before_destroying()
+        applier.apply(step for step in wanted.steps if isinstance(step, DestroyVolume))
+        return wanted
 
-    def _get_approval(self, inventory: Inventory, wanted: Plan) -> None:
+    def _get_approval(self, applier: PlanApplier, inventory: Inventory, wanted: Plan) -> None:
         """Raises an error unless Kubernetes and the user agree, and always in a dry run."""
         session, context = self._session, self.storage.kube.context
         place = f"namespace {self._target.namespace}"
         place += f" of context {context}" if context else ""
+        if session.settings.dry_run or session.settings.yes:
+            session.warn(wanted.warnings)
         if session.settings.dry_run:
             session.history.planned = wanted.steps
             raise Incomplete(f"Changes needed in {place}. Run the command without --dry-run.")
-        rehearse(session, self.storage, wanted.steps)
+        applier.rehearse(wanted.steps)
         absence = "" if inventory.statefulset else ", which does not exist,"
         lines = [f"The plan for StatefulSet {inventory.name}{absence} in {place}:"]
         lines += [f"  {step.describe().planned}" for step in wanted.steps]
+        lines += () if session.settings.yes else wanted.warnings
         session.watchdog.display.close()  # a progress bar would overwrite the question
         stop_holding()
         _confirm(lines, is_given=session.settings.yes)
 
-    def wait_for_cluster(self, pods: Sequence[str], state: ClusterState) -> None:
+    def wait_for_cluster(
+        self, pods: Sequence[str], state: ClusterState = ClusterState.EXISTING
+    ) -> None:
         """Does the work of ``run``, until the restarted pods have joined and caught up."""
-        part = self._session.next_part(replace(self._session.settings, cluster_state=state))
-        planner = nodes.Refill(part, self.storage, pods)
-        converge(part, planner, planner.apply)
-
-    def end_tasks(self, done: Plan) -> None:
-        """Notes the end of a plan's tasks, so that a much later command counts as a new one."""
-        unfinished = {key: task for key, task in done.tasks.items() if task.ended is None}
-        if unfinished and not self._session.settings.dry_run:
-            after = self.read()
-            ended = {key: replace(task, ended=after.now) for key, task in unfinished.items()}
-            apply_plan(self._session, self.storage, plan.write_tasks(after, ended))
+        if pods and not self._session.settings.dry_run:
+            part = self._session.next_part(replace(self._session.settings, cluster_state=state))
+            planner = nodes.Refill(part, self.storage, pods)
+            converge(part, planner, planner.apply)
 
     def last_line(self, result: str, done: Plan) -> str:
         """Adds to a result how to undo it."""
@@ -251,6 +251,12 @@ class _Operator:
             words += ["--kubeconfig", settings.kubeconfig]
         words += ["--context", settings.context] if settings.context else []
         return f"{result} To undo, run `couchdiscover volume attach {shlex.join(words)}`."
+
+
+def _reliable(inventory: Inventory, wanted: Plan) -> set[str]:
+    """Returns the UIDs of the PVCs that the check of a plan can rely on."""
+    others = plan.others_relied_on(inventory, wanted.needs_others)
+    return {pvc.metadata.uid for pvc in others if not pvc.is_being_deleted}
 
 
 def _confirm(lines: Sequence[str], *, is_given: bool) -> None:

@@ -1,11 +1,12 @@
 """What Kubernetes has for one StatefulSet, and the notes that ``volume`` leaves there. No I/O.
 
-Two kinds of notes are annotations:
+Three kinds of notes are annotations:
 
 * On a volume, ``KEPT`` says which command has taken it from its pod, and when.
 * On the StatefulSet, a ``Task`` says which PVCs a command set out to take away. A new PVC has the
   same name as the old one, so without it, a repeated command could not tell them apart. It would
   take the new volume away, too, and could not say how to get the old one back.
+* On the StatefulSet, ``TURN`` says which command may change volumes now (``apply.py``).
 """
 
 import re
@@ -23,7 +24,9 @@ from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover.kube.storage_objects import PersistentVolume, PodObject
 
 KEPT = "couchdiscover/kept"
-"""The annotation of a kept volume, with a value such as "replace 2026-05-04T10:00:00Z"."""
+"""The annotation of a kept volume, with a value such as "replace 2026-05-04T10:00:00Z".
+
+A later restore appends for example " before restore 2026-06-01T08:00:00Z"."""
 
 FORMER_PVC = "couchdiscover/former-pvc"
 """The annotation by which a repeated ``attach`` finds the volume of a PVC that it has deleted."""
@@ -32,8 +35,11 @@ ATTACH_TASK, RESTORE_TASK = "couchdiscover/attach", "couchdiscover/restore"
 REPLACE_TASK = "couchdiscover/replace-"
 """The annotations with a ``Task``. The last is followed by a pod's ordinal."""
 
-REPETITION = timedelta(hours=1)
-"""For how long after its end the same command counts as a repetition, and not as a new wish."""
+TURN = "couchdiscover/turn"
+"""The annotation with a random text, which each command replaces before its first change."""
+
+POD_AFTER_PVC = timedelta(seconds=10)
+"""How long a StatefulSet may take to create a pod after it has created the pod's PVC."""
 
 DATA_TEMPLATE = "data"
 """What our chart and our examples call the volumeClaimTemplate for CouchDB's data."""
@@ -49,7 +55,10 @@ class Task(Struct, frozen=True):
     """The snapshots of a restore, or the volumes to attach."""
     generation: int = 0
     """For a restore, ``Inventory.stopped_generation``. It grows if the pods are started again."""
-    ended: datetime | None = None
+    replicas: int = 0
+    """For an attach, the number of pods before it has stopped them."""
+    goes_back: bool = False
+    """Whether an attach gives the whole cluster other data, as a restore does."""
 
 
 class Inventory(Struct, frozen=True):
@@ -62,7 +71,8 @@ class Inventory(Struct, frozen=True):
     pods: Mapping[str, PodObject]
     pvcs: Mapping[str, Pvc]
     volumes: Mapping[str, PersistentVolume]
-    """Empty if we may not read them, which only ``list`` and ``prune --delete`` tolerate."""
+    sees_volumes: bool
+    """False if we may not read ``volumes``, which only ``list`` and ``--delete`` tolerate."""
     now: datetime
 
     def require_statefulset(self) -> StatefulSet:
@@ -145,13 +155,37 @@ class Inventory(Struct, frozen=True):
             and self.pvc_with(volume) is None
         }
 
+    @property
+    def notes(self) -> dict[str, str]:
+        """Our annotations on the StatefulSet."""
+        return notes_on(self.statefulset) if self.statefulset else {}
+
     def task(self, annotation: str) -> Task | None:
-        """Returns the task that the present command would repeat, if there is one."""
-        text = self.statefulset.metadata.annotations.get(annotation, "") if self.statefulset else ""
-        with suppress(msgspec.MsgspecError, TypeError):  # absent, or edited by hand
-            task = msgspec.json.decode(text, type=Task)
-            return task if task.ended is None or self.now - task.ended < REPETITION else None
+        """Returns the task in an annotation, if there is one."""
+        with suppress(msgspec.MsgspecError):  # absent, or edited by hand
+            return msgspec.json.decode(self.notes.get(annotation, ""), type=Task)
         return None
+
+    def is_first_start(self, pvc: Pvc) -> bool:
+        """Whether no pod has become Ready on a PVC that the StatefulSet has created.
+
+        Kubernetes does not record that. But a pod is Pending until its initContainers have ended,
+        and the PVC's first pod is as old as the PVC.
+        """
+        pod, created = (
+            self.pods.get(self.pod_of(pvc.metadata.name)),
+            pvc.metadata.creation_timestamp,
+        )
+        started = (pod and pod.metadata.creation_timestamp) or self.now
+        is_first_pod = created is not None and started <= created + POD_AFTER_PVC
+        return is_first_pod and (pod is None or pod.status.phase == "Pending")
+
+
+def notes_on(statefulset: StatefulSet) -> dict[str, str]:
+    """Returns the annotations that the ``volume`` commands have written."""
+    ours = re.compile(rf"{TURN}|{ATTACH_TASK}|{RESTORE_TASK}|{REPLACE_TASK}\d+")
+    annotations = statefulset.metadata.annotations
+    return {key: text for key, text in annotations.items() if ours.fullmatch(key)}
 
 
 def stamp(time: datetime) -> str:
@@ -167,3 +201,8 @@ def note_of(volume: PersistentVolume) -> str:
 def keeper_of(volume: PersistentVolume) -> str:
     """Returns the command that has kept a volume, such as "replace", or ""."""
     return note_of(volume).partition(" ")[0]
+
+
+def restore_after(volume: PersistentVolume) -> str:
+    """Returns the time of the restore that has outdated a kept volume, or "" if none has."""
+    return note_of(volume).partition("restore ")[2]

@@ -11,13 +11,15 @@ from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.check.command import HealthPlanner
 from couchdiscover.commands.run.command import RunPlanner
 from couchdiscover.commands.run.steps import RunStep
+from couchdiscover.commands.volume.inventory import Inventory
+from couchdiscover.commands.volume.plan import Plan, others_relied_on
 from couchdiscover.couch.reader import NodeReader
-from couchdiscover.diagnose.redundancy import judge_loss_of
+from couchdiscover.diagnose.redundancy import is_settled, judge_loss_of
 from couchdiscover.engine.loop import inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.verdicts import Done, Verdict, Wait
-from couchdiscover.errors import CouchdiscoverError, InvalidConfig, NotReadyYet
+from couchdiscover.errors import CouchdiscoverError, InvalidConfig, NotReadyYet, Unsafe
 from couchdiscover.kube.client import Forbidden
 from couchdiscover.kube.objects import Pvc
 from couchdiscover.kube.storage import Storage
@@ -31,12 +33,26 @@ _LOG_PREFIX = re.compile(r"^\S+ +[A-Z]+ +")
 """The time and the level with which a line of our own log begins."""
 
 
-def doubt_about_loss(session: Session, pods: Sequence[str]) -> str:
-    """Runs ``check --all-copies``, and returns "" if the other nodes have all ranges of these pods.
+def check_plan(session: Session, inventory: Inventory, plan: Plan) -> None:
+    """Raises Unsafe if a plan could take documents away, unless the user accepts that."""
+    if plan.needs_refilled:
+        observation, _ = _observe(session, all_copies=False)
+        unfinished = [pod for pod in plan.needs_refilled if not _is_refilled(observation, pod)]
+        if unfinished:
+            raise Unsafe(
+                f"{unfinished[0]} is not known to be refilled, so it could still need its previous "
+                "volume. Run the command again when `couchdiscover check` passes."
+            )
+    if plan.needs_others and (doubt := _doubt_about_loss(session, inventory, plan.needs_others)):
+        if not session.settings.accept_data_loss:
+            session.history.needs_whole_message = True
+            raise Unsafe(f"{doubt} Nothing was changed. To go on anyway, add --accept-data-loss.")
+        session.warn([doubt])
 
-    Otherwise it returns why not, as one or more sentences.
-    """
-    part, failure = session.next_part(replace(session.settings, all_copies=True)), ""
+
+def _observe(session: Session, *, all_copies: bool) -> tuple[Observation | None, str]:
+    """Runs ``check``, and returns its last observation, and why it has failed, if it has."""
+    part, failure = session.next_part(replace(session.settings, all_copies=all_copies)), ""
     history = session.history
     try:
         inspect(part, HealthPlanner(part))
@@ -44,6 +60,21 @@ def doubt_about_loss(session: Session, pods: Sequence[str]) -> str:
         failure = str(error)
     observation, history.observation, history.success = history.observation, None, None
     history.problems = ()
+    return observation, failure
+
+
+def _is_refilled(observation: Observation | None, pod: str) -> bool:
+    if observation is None or (node := observation.node(pod)) is None:
+        return False
+    return is_settled(node) and not observation.copies.incomplete.on(node.name)
+
+
+def _doubt_about_loss(session: Session, inventory: Inventory, pods: Sequence[str]) -> str:
+    """Returns "" if the other nodes have all ranges of these pods, or else why not."""
+    for pvc in others_relied_on(inventory, pods):
+        if pvc.is_being_deleted:
+            return f"PVC {pvc.metadata.name} is being deleted, so its data could be gone soon."
+    observation, failure = _observe(session, all_copies=True)
     if observation is None:
         return f"Cannot tell whether the other nodes have all ranges. {failure}"
     if absent := [pod for pod in pods if pod not in observation.topology.pod_names]:

@@ -1,10 +1,10 @@
 """Decides which steps each ``volume`` command takes, or raises the error that refuses it. No I/O.
 
-Every plan follows the same order: keep a volume, and only then delete its PVC. It leaves out what
-is done already, so that a repeated command continues where the last one was stopped.
+Every plan follows the same order: keep a volume, and only then delete its PVC, or stop a pod whose
+PVC somebody else has deleted (``endangered_pvcs``). It leaves out what is done already, so that a
+repeated command continues where the last one was stopped.
 """
 
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
@@ -17,20 +17,28 @@ from couchdiscover.commands.volume.inventory import (
     FORMER_PVC,
     REPLACE_TASK,
     RESTORE_TASK,
+    TURN,
     Inventory,
     Task,
     keeper_of,
     note_of,
+    restore_after,
     stamp,
 )
 from couchdiscover.commands.volume.steps import VolumeStep
+from couchdiscover.diagnose.problems import PVC_DELETED, sentence
 from couchdiscover.errors import Incomplete, InvalidConfig, Unsafe
 from couchdiscover.kube.objects import ClaimTemplate, Json, Pvc
 from couchdiscover.kube.statefulset import OWN_LABEL
-from couchdiscover.kube.storage_objects import PersistentVolume, Snapshot
+from couchdiscover.kube.storage_objects import PersistentVolume, Snapshot, bytes_of
 from couchdiscover.output.listing import join_names
 from couchdiscover.output.report import VolumeReport
 from couchdiscover.settings import Settings
+
+NEWER_DOCUMENTS_GO = (
+    "Documents that are only on the present volumes will disappear from the cluster, such as all "
+    "that are newer than {}."
+)
 
 
 class Plan(Struct, frozen=True):
@@ -39,12 +47,16 @@ class Plan(Struct, frozen=True):
     steps: Sequence[VolumeStep]
     kept: Sequence[str] = ()
     """The volumes that ``attach`` needs to undo it."""
-    tasks: Mapping[str, Task] = {}
-    """The tasks that it begins or continues, by annotation."""
     pods: Sequence[str] = ()
     """The pods whose volumes it changes."""
-    relies_on: frozenset[str] = frozenset()
-    """The UIDs of the PVCs that must stay, because they have the other copies of the data."""
+    needs_others: Sequence[str] = ()
+    """The pods that lose a volume, and whose ranges the other nodes must therefore have."""
+    needs_refilled: Sequence[str] = ()
+    """The pods whose previous volumes are destroyed, so their present ones must be complete."""
+    warnings: Sequence[str] = ()
+    """What the user must know before agreeing to it."""
+    replicas: int = 0
+    """The number of pods to start after it has stopped them, or 0 if each PVC needs its pod."""
 
 
 # --- list and prune ---
@@ -56,7 +68,9 @@ def report_volumes(inventory: Inventory, drained: Collection[str]) -> list[Volum
     for pvc in inventory.own_pvcs:
         name = pvc.metadata.name
         pod = inventory.pod_of(name)
-        if pod in inventory.expected_pods or pod in inventory.pods:
+        if pvc.metadata.deletion_timestamp and pod in inventory.pods:
+            need = "yes", "ITS PVC IS BEING DELETED"
+        elif pod in inventory.expected_pods or pod in inventory.pods:
             need = "yes", "its pod uses it"
         elif inventory.replicas == 0:
             need = "yes", "the cluster is stopped"
@@ -76,6 +90,18 @@ def report_volumes(inventory: Inventory, drained: Collection[str]) -> list[Volum
     return sorted(rows, key=lambda row: (len(row.pod), row.pod, row.pvc is None, row.reason))
 
 
+def warn_of_deleted_pvcs(inventory: Inventory) -> list[str]:
+    """Names the rescue for the volumes whose PVCs Kubernetes deletes as soon as their pods stop."""
+    pvcs = [pvc for pvc in inventory.own_pvcs if pvc.metadata.deletion_timestamp]
+    if not (volumes := " ".join(filter(None, (pvc.spec.volume_name for pvc in pvcs)))):
+        return []
+    return [
+        sentence(PVC_DELETED.text, dict.fromkeys((pvc.metadata.name for pvc in pvcs), "")),
+        f"To rescue their volumes, run `couchdiscover volume attach {volumes} "
+        f"-n {inventory.namespace} -s {inventory.name}`.",
+    ]
+
+
 def spare_pvcs(inventory: Inventory) -> list[Pvc]:
     """Returns the PVCs of the pods that a scale-down has removed. A stopped cluster has none."""
     taken = {*inventory.expected_pods, *inventory.pods}
@@ -86,7 +112,9 @@ def spare_pvcs(inventory: Inventory) -> list[Pvc]:
 def plan_prune(inventory: Inventory, settings: Settings, drained: Collection[str]) -> Plan:
     """Plans ``prune``. ``drained`` are the UIDs of the PVCs for which the nodes have evidence."""
     if settings.names:
-        return Plan([_destroy(inventory, volume) for volume in _named_kept(inventory, settings)])
+        named = [_destroy(inventory, volume) for volume in _named_kept(inventory, settings)]
+        running = [step.pod for step in named if step.pod in inventory.expected_pods]
+        return Plan(named, needs_refilled=running)
     pvcs = [pvc for pvc in spare_pvcs(inventory) if pvc.metadata.uid in drained]
     keeps = _keep(inventory, pvcs, f"prune {stamp(inventory.now)}")
     removal: list[VolumeStep] = [*keeps, *_delete(inventory, pvcs)]
@@ -134,36 +162,51 @@ def plan_replace(inventory: Inventory, settings: Settings) -> Plan:
     """Plans ``replace``. The StatefulSet creates the new PVCs, when it creates the pods again."""
     inventory.require_statefulset()
     templates = _replaced_templates(inventory, settings)
-    tasks, keeps, old_pvcs = dict[str, Task](), list[VolumeStep](), list[Pvc]()
+    tasks, changes, old_pvcs = dict[str, Task](), list[VolumeStep](), list[Pvc]()
+    warnings, attaching = list[str](), inventory.task(ATTACH_TASK)
     for pod in settings.names:
         names = [f"{template}-{pod}" for template in templates]
         pvcs = [inventory.pvcs[name] for name in names if name in inventory.pvcs]
         annotation = REPLACE_TASK + pod.rpartition("-")[2]
-        earlier = inventory.task(annotation)
+        earlier = _unfinished_replacement(inventory, annotation, pvcs)
         if inventory.pod_of(names[0]) != pod or not (pvcs or earlier):
             raise InvalidConfig(
                 f"StatefulSet {inventory.name} has no pod {pod} with a PVC. Run `couchdiscover "
                 "volume list` to see its pods."
             )
-        if inventory.task(ATTACH_TASK):  # otherwise the user has reserved an empty volume
+        if attaching:  # otherwise the user has reserved an empty volume
             _refuse_reserved(v for v in inventory.kept.values() if v.spec.claim_ref.name in names)
         task = tasks[annotation] = earlier or Task(inventory.now, _volumes_by_uid(pvcs))
         remaining = [pvc for pvc in pvcs if pvc.metadata.uid in task.old]
-        keeps += _keep(inventory, remaining, f"replace {stamp(task.began)}")
+        if not remaining:
+            warnings += [
+                f"This only finishes the replacement of {pod} that began at {stamp(task.began)}. "
+                f"To replace its new volume, too, first {_forget(inventory, annotation)}."
+            ]
+        changes += _keep(inventory, remaining, f"replace {stamp(task.began)}")
         old_pvcs += remaining
-    changes: list[VolumeStep] = [
-        *keeps,
-        *_delete(inventory, old_pvcs),
-        *_delete_pods(inventory, old_pvcs),
-    ]
-    pods = [*dict.fromkeys(inventory.pod_of(pvc.metadata.name) for pvc in old_pvcs)]
-    others = frozenset(
-        pvc.metadata.uid
-        for pvc in inventory.own_pvcs
-        if inventory.pod_of(pvc.metadata.name) not in settings.names and not pvc.is_being_deleted
+    given_up = frozenset(_volumes_by_uid(old_pvcs) if settings.delete else ())
+    changes += [*_delete(inventory, old_pvcs), *_delete_pods(inventory, old_pvcs, given_up)]
+    changes, kept = [*_write_tasks(inventory, tasks), *changes], _kept_by(inventory, tasks)
+    if settings.delete:
+        changes += [_destroy(inventory, inventory.volumes[name]) for name in kept]
+    return Plan(
+        _guarded(inventory, changes),
+        kept=() if settings.delete else kept,
+        pods=settings.names,
+        needs_others=_pods_of(inventory, old_pvcs),
+        warnings=warnings,
     )
-    changes = [*write_tasks(inventory, tasks), *changes]
-    return Plan(changes, _kept_by(inventory, tasks), tasks, pods, relies_on=others)
+
+
+def _unfinished_replacement(
+    inventory: Inventory, annotation: str, pvcs: Sequence[Pvc]
+) -> Task | None:
+    """Returns the task for a pod with these PVCs, unless it has been Ready on its new volume."""
+    if (task := inventory.task(annotation)) is None:
+        return None
+    has_old_pvc = any(pvc.metadata.uid in task.old for pvc in pvcs)
+    return task if has_old_pvc or all(map(inventory.is_first_start, pvcs)) else None
 
 
 def _replaced_templates(inventory: Inventory, settings: Settings) -> list[str]:
@@ -197,13 +240,9 @@ def plan_restore(
     ]
     sources = {step.pvc: step.source for step in creations}
     # This includes pods that were added after the backup, which could repeat newer deletions.
-    present = [
-        pvc
-        for pvc in inventory.own_pvcs
-        if pvc.metadata.name.removesuffix(f"-{inventory.pod_of(pvc.metadata.name)}") in templates
-    ]
+    present = _pvcs_of_templates(inventory, templates)
     _refuse_reserved(v for v in inventory.kept.values() if v.spec.claim_ref.name in sources)
-    task = _restore_task(inventory, settings, present)
+    task = _restore_task(inventory, settings, present, sources)
     is_old = task.old if inventory.statefulset else ()
     restored = {
         pvc.metadata.name
@@ -216,38 +255,78 @@ def plan_restore(
     old_pvcs = [pvc for pvc in present if pvc.metadata.name not in restored]
     pods = [step.pod for step in creations]
     creations = [step for step in creations if step.pvc not in restored]
-    if inventory.statefulset is None:
-        if old_pvcs:
-            raise _occupied(inventory, old_pvcs[0])
-        return Plan(creations, pods=pods)
-    tasks = {RESTORE_TASK: task}
+    if inventory.statefulset is None and old_pvcs:
+        raise _occupied(inventory, old_pvcs[0])
+    tasks = {RESTORE_TASK: task} if inventory.statefulset else {}
     changes: list[VolumeStep] = [
-        *write_tasks(inventory, tasks, forget_others=True),
-        *_keep(inventory, old_pvcs, f"restore {stamp(task.began)}"),
+        *_write_tasks(inventory, tasks),
+        *(_outdate(inventory, old_pvcs, task) if creations else ()),
         *_stop(inventory, present, restored),
         *_delete(inventory, old_pvcs),
         *creations,
     ]
-    return Plan(changes, _kept_by(inventory, tasks), tasks, pods)
+    warnings = [NEWER_DOCUMENTS_GO.format("the snapshots")] if old_pvcs else []
+    warnings += _warn_of_survivors(inventory, [step.pvc for step in creations], task)
+    return Plan(_guarded(inventory, changes), _kept_by(inventory, tasks), pods, warnings=warnings)
 
 
-def _restore_task(inventory: Inventory, settings: Settings, present: Iterable[Pvc]) -> Task:
-    """Returns the restore that this one continues, or a new one.
+def _restore_task(
+    inventory: Inventory, settings: Settings, present: Sequence[Pvc], sources: Mapping[str, str]
+) -> Task:
+    """Returns the restore that this one continues, or a new one. ``sources`` are by PVC.
 
-    If pods have started since, an unfinished restore takes the ``present`` PVCs away, too, and one
-    that has just ended raises Incomplete.
+    If pods have started since, an unfinished restore takes the ``present`` PVCs away, too, and a
+    finished one raises Incomplete.
     """
     task, generation = inventory.task(RESTORE_TASK), inventory.stopped_generation
     if task and task.sources == settings.names:
         if task.generation == generation:
             return task
-        if task.ended:
+        new = {
+            pvc.metadata.name: pvc.snapshot for pvc in present if pvc.metadata.uid not in task.old
+        }
+        if sources.items() <= new.items():
             raise Incomplete(
-                f"These snapshots were restored at {stamp(task.ended)}, and pods may have used the "
+                f"These snapshots were restored at {stamp(task.began)}, and pods may have used the "
                 "new volumes since. To restore them again, first "
-                f"{forget(inventory, RESTORE_TASK)}."
+                f"{_forget(inventory, RESTORE_TASK)}."
             )
     return replace(_task(inventory, RESTORE_TASK, settings.names, present), generation=generation)
+
+
+def _warn_of_survivors(inventory: Inventory, pvcs: Collection[str], task: Task) -> list[str]:
+    """Names the volumes that have outlived these PVCs, even in a namespace that is gone."""
+    survivors = [
+        name
+        for name, volume in inventory.volumes.items()
+        if volume.status.phase == "Released" and volume.is_retained
+        if not note_of(volume) and name not in task.old.values()
+        if volume.spec.claim_ref.name in {*pvcs} - inventory.pvcs.keys()
+    ]
+    text = (
+        "These volumes have outlived their PVCs, and could have newer data than the snapshots: {}. "
+        "To use them instead, see docs/how-to/restore.md#disaster-recovery."
+    )
+    return [sentence(text, dict.fromkeys(survivors, ""))] if survivors else []
+
+
+def _outdate(
+    inventory: Inventory, old_pvcs: Iterable[Pvc], task: Task, returning: Collection[str] = ()
+) -> list[steps.KeepVolume]:
+    """Returns the steps that keep the volumes of a cluster that is about to get other data.
+
+    The volumes that were kept earlier get a note, too, except for those that are ``returning``.
+    They belong to the history that now ends, and would for example repeat its deletions.
+    """
+    note = f"restore {stamp(task.began)}"
+    earlier = [
+        steps.KeepVolume(
+            _pod_for(inventory, v), name, f"{note_of(v) or 'Kubernetes'} before {note}"
+        )
+        for name, v in inventory.kept.items()
+        if v.is_retained and v.spec.claim_ref.uid and not restore_after(v) and name not in returning
+    ]
+    return [*earlier, *_keep(inventory, old_pvcs, note)]
 
 
 def _create_from_snapshot(
@@ -300,35 +379,99 @@ def plan_attach(inventory: Inventory, settings: Settings) -> Plan:
     """Plans ``attach``."""
     wanted = [_attachment(inventory, settings, at) for at in range(len(settings.names))]
     _require_whole_set(inventory, wanted)
-    displaced = [each.displaced for each in wanted if each.displaced]
-    formers = [each.former for each in wanted if each.former]
     volumes = tuple(sorted(each.volume.metadata.name for each in wanted))
-    others = [pvc for pvc in displaced if pvc.spec.volume_name not in volumes]
-    task = _task(inventory, ATTACH_TASK, volumes, others)
     pending = [each for each in wanted if each.displaced or not _is_attached(inventory, each)]
-    stops = _needs_stop(inventory, pending)
+    undoes_restore = any(restore_after(each.volume) for each in pending)
+    rest = _rest_of_cluster(inventory, wanted)
+    displaced = [each.displaced for each in wanted if each.displaced]
+    displaced += _newer_than_restore(inventory, pending, rest) if undoes_restore else []
+    taken = [pvc for pvc in displaced if pvc.spec.volume_name not in volumes]
+
+    task = _task(inventory, ATTACH_TASK, volumes, taken)
+    goes_back = task.goes_back or undoes_restore or (len(taken) == len(wanted) and not rest)
+    task = replace(task, goes_back=goes_back, replicas=inventory.replicas or task.replicas)
     tasks = {ATTACH_TASK: task} if pending or task.old else {}
+    stops = bool(pending) and (goes_back or _needs_stop(inventory, pending))
+    keep = _keep(inventory, taken, f"attach {stamp(task.began)}")
     changes: list[VolumeStep] = [
-        *write_tasks(inventory, tasks, forget_others=bool(pending)),
-        *_keep(inventory, others, f"attach {stamp(task.began)}"),
+        *(_write_tasks(inventory, tasks) if pending else ()),
+        *(_outdate(inventory, taken, task, volumes) if goes_back and pending else keep),
         *(_stop(inventory, displaced) if stops else ()),
         *(_reserve(inventory, each) for each in pending),
-        *_delete(inventory, [*displaced, *formers]),  # first, so that a quota has room
+        # The deletions come first, so that a quota has room.
+        *_delete(inventory, [*displaced, *(each.former for each in wanted if each.former)]),
         *(() if stops else _delete_pods(inventory, displaced)),
         *(_create_for_volume(inventory, each) for each in pending),
+        # Until here, a repeated command needs the notes.
+        *(
+            steps.MarkInUse(inventory.pod_of(each.pvc), each.volume.metadata.name, None)
+            for each in wanted
+            if note_of(each.volume)
+        ),
     ]
-    all_pods = [*dict.fromkeys(inventory.pod_of(each.pvc) for each in wanted)]
-    return Plan(changes, _kept_by(inventory, tasks), tasks, all_pods)
+    if tasks and inventory.statefulset:
+        changes.append(steps.WriteTasks("", inventory.name, ((ATTACH_TASK, None),)))
+
+    # Like a restore, its undo is meant to give up the present data, so it asks no node.
+    losing = _pods_of(inventory, (pvc for pvc in taken if pvc.spec.volume_name))
+    checked = [] if undoes_restore else [pod for pod in losing if pod in inventory.expected_pods]
+    return Plan(
+        _guarded(inventory, changes),
+        _kept_by(inventory, tasks),
+        pods=[*dict.fromkeys(inventory.pod_of(each.pvc) for each in wanted)],
+        needs_others=checked,
+        warnings=[NEWER_DOCUMENTS_GO.format("the attached volumes")] if losing != checked else [],
+        replicas=0 if undoes_restore else task.replicas,
+    )
+
+
+def _rest_of_cluster(inventory: Inventory, wanted: Sequence[_Attachment]) -> list[Pvc]:
+    """Returns the PVCs of the other pods, from the templates that these volumes belong to."""
+    targets = {each.pvc for each in wanted}
+    alike = _pvcs_of_templates(inventory, {_template_of(inventory, name) for name in targets})
+    return [pvc for pvc in alike if pvc.metadata.name not in targets]
+
+
+def _newer_than_restore(
+    inventory: Inventory, pending: Sequence[_Attachment], rest: Sequence[Pvc]
+) -> list[Pvc]:
+    """Returns those of the ``rest`` that must go when volumes from before a restore return.
+
+    The two would mix otherwise: an old volume can repeat the deletion of a restored database, and
+    the other way round. Raises Unsafe unless these volumes can stand for the whole cluster.
+    """
+    restores = {restore_after(each.volume) for each in pending}
+    # A stopped command can have left, or already returned, a part of the same set.
+    newer = [
+        pvc for pvc in rest if restores != {*map(restore_after, _volumes_of(inventory, [pvc]))}
+    ]
+    is_whole = all(keeper_of(each.volume) == "restore" for each in pending)
+    if len(restores) > 1 or (newer and not is_whole):
+        name = next(each.volume.metadata.name for each in pending if restore_after(each.volume))
+        raise Unsafe(
+            f"Volume {name} is from before a restore, so it could repeat deletions that the "
+            "restore has undone. Attach it only with volumes of that time for all other pods."
+        )
+    return newer
 
 
 def _needs_stop(inventory: Inventory, pending: Sequence[_Attachment]) -> bool:
-    """Whether all pods must stop, because the cluster as a whole goes back to other data.
+    """Whether all pods must stop, although the cluster as a whole keeps its data.
 
-    A pod that still ran on its volume would pass that data on to those that have got theirs.
+    If several pods get other volumes, one that still ran on its present volume would pass that data
+    on to the others. And a running StatefulSet would be first to create a PVC, which gets a new
+    volume if it asks for more than the attached one has.
     """
+
+    def is_too_small(each: _Attachment) -> bool:
+        spec = _template(inventory, _template_of(inventory, each.pvc)).spec
+        asked = spec.get("resources", {}).get("requests", {}).get("storage", "")
+        return bytes_of(each.volume.spec.capacity.get("storage", "")) < bytes_of(str(asked))
+
     pods = {inventory.pod_of(each.pvc) for each in pending if each.displaced}
-    undoes_restore = any(keeper_of(each.volume) == "restore" for each in pending)
-    return undoes_restore or len(pods) > 1 or (bool(pods) and inventory.replicas <= 1)
+    starting = (each for each in pending if inventory.pod_of(each.pvc) in inventory.expected_pods)
+    is_alone = bool(pods) and inventory.replicas <= 1
+    return len(pods) > 1 or is_alone or any(map(is_too_small, starting))
 
 
 def _attachment(inventory: Inventory, settings: Settings, position: int) -> _Attachment:
@@ -392,8 +535,9 @@ def _require_whole_set(inventory: Inventory, wanted: Sequence[_Attachment]) -> N
         raise InvalidConfig(f"Two of the names lead to {repeated[0]}. Remove one of them.")
 
     def set_of(volume: PersistentVolume) -> tuple[str, str]:
-        pod = inventory.pod_of(volume.spec.claim_ref.name)
-        return note_of(volume), "" if keeper_of(volume) == "restore" else pod
+        return note_of(volume), "" if keeper_of(volume) == "restore" else _pod_for(
+            inventory, volume
+        )
 
     sets = {set_of(each.volume) for each in wanted if note_of(each.volume)}
     siblings = (v for v in inventory.kept.values() if v.is_retained and set_of(v) in sets)
@@ -440,25 +584,85 @@ def _create_for_volume(inventory: Inventory, each: _Attachment) -> steps.CreateP
 # --- shared by the commands ---
 
 
-def write_tasks(
-    inventory: Inventory, tasks: Mapping[str, Task], *, forget_others: bool = False
-) -> list[steps.WriteTasks]:
-    """Returns the step that stores tasks on the StatefulSet, unless they are there already."""
+def endangered_pvcs(inventory: Inventory, step: VolumeStep) -> list[Pvc]:
+    """Returns the PVCs whose volumes Kubernetes could destroy, because this step stops their pods.
+
+    Kubernetes delays the deletion of a PVC for as long as a pod uses it. So after a mistaken
+    ``kubectl delete pvc``, the data lasts exactly until the pod stops, unless the volume is kept.
+    Each plan keeps these volumes first, and ``apply.py`` asks again right before such a step.
+    """
+    if isinstance(step, steps.DeletePod):
+        pods, given_up = [step.pod], step.given_up
+    elif isinstance(step, steps.StopPods):
+        pods, given_up = _pods_of(inventory, inventory.own_pvcs), frozenset()
+    else:
+        return []
+    used = {name for pod in pods if pod in inventory.pods for name in inventory.pods[pod].pvcs}
+    return [
+        pvc
+        for name, pvc in inventory.pvcs.items()
+        if name in used and pvc.metadata.deletion_timestamp and pvc.metadata.uid not in given_up
+        if not (
+            inventory.sees_volumes and all(v.is_retained for v in _volumes_of(inventory, [pvc]))
+        )
+    ]
+
+
+def _guarded(inventory: Inventory, changes: Sequence[VolumeStep]) -> list[VolumeStep]:
+    """Puts steps in front that keep the volumes of the ``endangered_pvcs``, or raises Unsafe."""
+    pvcs = [pvc for step in changes for pvc in endangered_pvcs(inventory, step)]
+    if pvcs and not inventory.sees_volumes:
+        raise Unsafe(
+            f"PVC {pvcs[0].metadata.name} is being deleted, and its data could go when its pod "
+            "stops. Ask somebody who may change PersistentVolumes to rescue it."
+        )
+    planned = {step.volume for step in changes if isinstance(step, steps.KeepVolume) and step.note}
+    return [
+        *(step for step in _keep(inventory, pvcs, None) if step.volume not in planned),
+        *changes,
+    ]
+
+
+def others_relied_on(inventory: Inventory, pods: Collection[str]) -> list[Pvc]:
+    """Returns the PVCs of the running pods that must have the data of these pods."""
+    others = {*inventory.expected_pods}.difference(pods) if pods else set()
+    return [pvc for pvc in inventory.own_pvcs if inventory.pod_of(pvc.metadata.name) in others]
+
+
+def _write_tasks(inventory: Inventory, tasks: Mapping[str, Task]) -> list[steps.WriteTasks]:
+    """Returns the step that stores tasks on the StatefulSet, unless they are there already.
+
+    It removes all other tasks, which this command overtakes. Only replacements can coexist.
+    """
     if inventory.statefulset is None:
         return []
-    present = inventory.statefulset.metadata.annotations
-    ours = re.compile(rf"{ATTACH_TASK}|{RESTORE_TASK}|{REPLACE_TASK}\d+")
-    wanted: dict[str, str | None] = dict.fromkeys(
-        filter(ours.fullmatch, present if forget_others else ())
-    )
+    staying = (TURN, REPLACE_TASK) if all(REPLACE_TASK in key for key in tasks) else TURN
+    present = inventory.notes
+    wanted: dict[str, str | None] = {key: None for key in present if not key.startswith(staying)}
     wanted |= {key: msgspec.json.encode(task).decode() for key, task in tasks.items()}
     changes = tuple((key, text) for key, text in wanted.items() if present.get(key) != text)
     return [steps.WriteTasks("", inventory.name, changes)] if changes else []
 
 
-def forget(inventory: Inventory, annotation: str) -> str:
+def _forget(inventory: Inventory, annotation: str) -> str:
     """Returns the advice after which the next command no longer counts as a repetition."""
     return f"run `kubectl annotate -n {inventory.namespace} sts {inventory.name} {annotation}-`"
+
+
+def _pods_of(inventory: Inventory, pvcs: Iterable[Pvc]) -> list[str]:
+    return [*dict.fromkeys(inventory.pod_of(pvc.metadata.name) for pvc in pvcs)]
+
+
+def _pod_for(inventory: Inventory, volume: PersistentVolume) -> str:
+    return inventory.pod_of(volume.spec.claim_ref.name)
+
+
+def _template_of(inventory: Inventory, pvc: str) -> str:
+    return pvc.removesuffix(f"-{inventory.pod_of(pvc)}")
+
+
+def _pvcs_of_templates(inventory: Inventory, templates: Collection[str]) -> list[Pvc]:
+    return [p for p in inventory.own_pvcs if _template_of(inventory, p.metadata.name) in templates]
 
 
 def _volumes_of(inventory: Inventory, pvcs: Iterable[Pvc]) -> list[PersistentVolume]:
@@ -475,7 +679,7 @@ def _task(
 ) -> Task:
     """Returns the task to take PVCs away, which extends an unfinished one with the same sources."""
     task = inventory.task(annotation)
-    if task is None or task.ended or task.sources != sources:
+    if task is None or task.sources != sources:
         task = Task(inventory.now, {}, sources)
     return replace(task, old=task.old | _volumes_by_uid(old_pvcs))
 
@@ -489,14 +693,14 @@ def _kept_by(inventory: Inventory, tasks: Mapping[str, Task]) -> list[str]:
     return [*first.values()]
 
 
-def _keep(inventory: Inventory, pvcs: Iterable[Pvc], note: str) -> list[steps.KeepVolume]:
+def _keep(inventory: Inventory, pvcs: Iterable[Pvc], note: str | None) -> list[steps.KeepVolume]:
     """Returns the steps that keep the volumes of these PVCs.
 
     That also protects their snapshots, which some storage systems delete together with a volume
     (longhorn/longhorn#4083).
     """
     return [
-        steps.KeepVolume(inventory.pod_of(volume.spec.claim_ref.name), volume.metadata.name, note)
+        steps.KeepVolume(_pod_for(inventory, volume), volume.metadata.name, note)
         for pvc in pvcs
         for volume in _volumes_of(inventory, [pvc])
         if inventory.pvc_with(volume) is pvc
@@ -520,11 +724,11 @@ def _delete(inventory: Inventory, pvcs: Iterable[Pvc]) -> list[steps.DeletePvc]:
     return deletions
 
 
-def _delete_pods(inventory: Inventory, pvcs: Iterable[Pvc]) -> list[steps.DeletePod]:
-    names = dict.fromkeys(inventory.pod_of(pvc.metadata.name) for pvc in pvcs)
-    return [
-        steps.DeletePod(n, inventory.pods[n].metadata.uid) for n in names if n in inventory.pods
-    ]
+def _delete_pods(
+    inventory: Inventory, pvcs: Iterable[Pvc], given_up: frozenset[str] = frozenset()
+) -> list[steps.DeletePod]:
+    pods = (inventory.pods[name] for name in _pods_of(inventory, pvcs) if name in inventory.pods)
+    return [steps.DeletePod(pod.metadata.name, pod.metadata.uid, given_up) for pod in pods]
 
 
 def _stop(
@@ -554,7 +758,7 @@ def _template(inventory: Inventory, name: str) -> ClaimTemplate:
 def _create(inventory: Inventory, name: str, source: str, spec: Json) -> steps.CreatePvc:
     """Returns the step that creates a PVC, with the labels that the StatefulSet would give it."""
     pod = inventory.pod_of(name)
-    template = _template(inventory, name.removesuffix(f"-{pod}")).metadata
+    template = _template(inventory, _template_of(inventory, name)).metadata
     selector = inventory.statefulset.spec.selector.match_labels if inventory.statefulset else {}
     labels = {**template.labels, **selector, OWN_LABEL: inventory.name}
     metadata = {"name": name, "labels": labels, "annotations": template.annotations}

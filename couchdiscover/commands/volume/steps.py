@@ -25,8 +25,14 @@ class KeepVolume(Step, frozen=True):
     subject_fields = ("volume",)
 
     volume: str
-    note: str
+    note: str | None
     """The value of the annotation ``KEPT``."""
+
+
+class MarkInUse(KeepVolume, frozen=True):
+    """Removes the note from a kept volume that has a PVC again."""
+
+    words = Verb.UPDATE, "the note on volume {0.volume}, which {0.pod} has again"
 
 
 class DestroyVolume(Step, frozen=True):
@@ -83,6 +89,8 @@ class DeletePod(Step, frozen=True):
     words = Verb.DELETE, "pod {0.pod}", "it starts again with its next volume"
 
     uid: str
+    given_up: frozenset[str] = frozenset()
+    """The UIDs of the PVCs whose volumes may be destroyed, because of ``--delete``."""
 
 
 class CreatePvc(Step, frozen=True):

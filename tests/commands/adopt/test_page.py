@@ -28,7 +28,7 @@ WAIT_FOR_JOB = 'kubectl --namespace "${CLONE:?}" wait'
 WITHOUT_HELM = ': "${STATEFULSET:?}"'
 
 PRELUDE = """
-STATEFULSET=couchdb BACKUP=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
+NAMESPACE=default STATEFULSET=couchdb BACKUP=couchdb PODS=3 COUCHDB_IMAGE=couchdb CLONE=copy
 couchdiscover() { echo couchdiscover "$@" >&2; }
 kubectl() { echo kubectl "$@" >&2; }
 """
@@ -86,7 +86,14 @@ class Operator:
                 self._run_job()
             case ["wait", *_] | [_, "copy", "wait" | "logs", *_]:
                 pass  # these commands only read
-            case ["label" | "set", *_] | [_, "copy", "apply", "-f", "networkpolicy.yaml", *_]:
+            case ["label" | "set" | "config", *_] | [
+                _,
+                "copy",
+                "apply",
+                "-f",
+                "networkpolicy.yaml",
+                *_,
+            ]:
                 pass
             case _:
                 pytest.fail(f"This test does not know: {' '.join(words)}")
@@ -106,7 +113,7 @@ class Operator:
             self.couchdiscover(*container["args"])
 
 
-@pytest.mark.runs(PAGE, "kubectl create -f", WITHOUT_HELM, "couchdiscover adopt --statefulset")
+@pytest.mark.runs(PAGE, "kubectl create -f", WITHOUT_HELM, "couchdiscover adopt -n")
 @pytest.mark.runs(PAGE, CREATE_NAMESPACE, CREATE_CLONE, WAIT_FOR_JOB)
 @pytest.mark.usefixtures("each_shell")
 def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -> None:
@@ -119,7 +126,7 @@ def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -
     operator.couchdiscover(*add_a_pod)
     ask(sandbox, "couchdb-3", "/orders", "DELETE")
 
-    operator.follow(WITHOUT_HELM, "couchdiscover adopt --statefulset")
+    operator.follow(WITHOUT_HELM, "couchdiscover adopt -n")
     assert_data_on(sandbox, 3)
     operator.couchdiscover(*add_a_pod)  # with its former PVC, it would repeat the deletion
     assert ask(sandbox, "couchdb-3", "/orders/d0")

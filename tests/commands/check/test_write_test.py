@@ -62,8 +62,7 @@ def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(make_sandbox: 
     assert run(sandbox, "check").code == 0
     ended = run(sandbox, "check", "--write-test")
     assert ended.code == 3
-    assert "volume of couchdb-1" in ended.last_line
-    assert "enospc" in ended.last_line
+    assert "The disks of these pods are full: couchdb-1 (enospc)." in ended.last_line
 
 
 def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox: Make) -> None:

@@ -36,7 +36,7 @@ PLAN_DOWN = "couchdiscover scale --statefulset couchdb --replicas 3 --dry-run"
 DOWN = "couchdiscover scale --statefulset couchdb --replicas 3\n"
 UNREAD = "couchdiscover scale --statefulset couchdb --replicas 3 \\\n    --remove-unread"
 VERIFY = "couchdiscover check --statefulset couchdb\n"
-WITHOUT_FEED = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_global"
+
 SPLIT = "couchdiscover check --statefulset couchdb --wait &&\n  couch couchdb-0 /_reshard"
 READ = 'send "$url'
 CREATE_COPY = "send -X PUT"
@@ -80,12 +80,11 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 
 
 @pytest.mark.moves
-@pytest.mark.runs(GUIDE, PLAN_UP, UP, "couchdiscover rebalance", WITHOUT_FEED)
+@pytest.mark.runs(GUIDE, PLAN_UP, UP, "couchdiscover rebalance")
 @pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, VERIFY)
 @pytest.mark.usefixtures("each_shell")
 def test_up_then_free_the_space_then_down(newest_or_real: Make) -> None:
     sandbox = with_large_orders(newest_or_real, 3)
-    put(sandbox, FIRST, "/_global_changes")
     follow(sandbox, PLAN_UP, code=3)
     follow(sandbox, UP)
     put_claim(sandbox, "couchdb-3")
@@ -97,13 +96,7 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make) -> None:
         sandbox.replace(pod)  # stands for "Restarting pods", which needs Kubernetes
         run(sandbox, "check", "--wait").expect(0)
     follow(sandbox, "couchdiscover rebalance")
-    feed_files = files_on(sandbox, FIRST, "_global_changes")
-    assert_stops(sandbox, WITHOUT_FEED)
-    assert files_on(sandbox, FIRST, "_global_changes") == feed_files
-    assert count_files() > 3 * 4
-    follow(sandbox, WITHOUT_FEED)
     assert count_files() == 3 * 4
-    assert send_request(sandbox, FIRST, "/_global_changes").ok
 
     follow(sandbox, PLAN_DOWN, code=3)
     (scaled,) = follow(sandbox, DOWN).runs

@@ -18,6 +18,7 @@ from tests.support.running.scheduler import Killed
 from tests.support.setups.nodes import Make, has_equal_copies
 from tests.support.setups.storage import PV, PVC, Storage
 from tests.support.setups.volumes import (
+    ONLY_THE_TURN,
     PODS,
     SNAPSHOTS,
     ids_in,
@@ -116,6 +117,13 @@ def is_killed(case: Case, number: int, counts: Callable[[Request], bool]) -> boo
     return False
 
 
+def is_over(case: Case, old_volumes: list[str]) -> bool:
+    """Whether a repetition would replace again, because the pod serves from a new volume."""
+    storage, pod = case.storage, case.words[-1]
+    is_ready = case.words[0] == "replace" and storage.is_serving(pod)
+    return is_ready and storage.volume_of(pod) not in old_volumes
+
+
 def is_change(request: Request) -> bool:
     is_rehearsal = "dryRun" in request.query or b'"All"' in request.body
     return request.path.startswith("/api") and request.is_write and not is_rehearsal
@@ -141,10 +149,14 @@ def test_a_killed_command_ends_the_same_way_when_it_is_repeated(
     outcomes = []
     for number in count():
         case = setup(make_sandbox)
+        old = case.storage.names(PV)
         was_killed = is_killed(case, number, counts)
         if waits:
             case.storage.settle()
-        volume(case.storage, *case.words).expect(0)
+        if is_over(case, old):  # the pod's own initContainer does the rest
+            run(case.storage.sandbox, "run").expect(0)
+        else:
+            volume(case.storage, *case.words).expect(0)
         outcomes.append(outcome(case))
         case.storage.sandbox.close()
         if not was_killed:
@@ -248,7 +260,11 @@ def test_a_repetition_undoes_to_the_first_volumes_although_pods_have_started(
     case = setup(make_sandbox)
     storage = case.storage
     before = [*map(storage.volume_of, PODS)]
-    assert is_killed(case, 0, lambda request: is_change(request) and request.method == "POST")
+
+    def is_last_step(request: Request) -> bool:
+        return is_change(request) and (request.method == "POST" or "/pods/" in request.path)
+
+    assert is_killed(case, 0, is_last_step)
     storage.settle(replicas=3)  # as Argo CD would
     undo(storage, volume(storage, *case.words).expect(0)).expect(0)
     assert [*map(storage.volume_of, PODS)] == before
@@ -271,7 +287,7 @@ def test_a_pod_that_returns_during_the_question_keeps_its_pvc(make_sandbox: Make
     with patch("couchdiscover.commands.volume.command._confirm") as confirm:
         confirm.side_effect = lambda *_, **__: storage.settle(replicas=4)
         volume(storage, "prune", "--delete")
-    assert storage.writes == []
+    assert storage.writes == ONLY_THE_TURN
     assert len(storage.names(PVC)) == 4
 
 

@@ -1,7 +1,5 @@
 """``volume replace`` gives pods empty volumes, if that loses nothing or the user insists."""
 
-import json
-from datetime import UTC, datetime, timedelta
 from unittest.mock import patch
 
 import pytest
@@ -11,7 +9,7 @@ from tests.support.running.runs import run
 from tests.support.setups.nodes import Make, create_database_on, has_equal_copies, intercept, put
 from tests.support.setups.situations import finish_alone, make_cluster
 from tests.support.setups.storage import PV, PVC, Storage
-from tests.support.setups.volumes import PODS, ids_in, undo, volume, with_storage
+from tests.support.setups.volumes import ONLY_THE_TURN, PODS, ids_in, undo, volume, with_storage
 
 POD = PODS[1]
 
@@ -35,6 +33,7 @@ def test_a_pod_is_refilled_and_its_old_volume_is_kept(make_sandbox: Make, is_dea
 
     assert f"The other nodes have all ranges of {POD}." in result.err
     assert "in namespace default of context sandbox:" in result.err
+    assert "machine is dead" not in result.err
     assert storage.volume_of(POD) != old
     assert old in storage.disks
     assert not storage.destroyed
@@ -50,7 +49,9 @@ def test_an_only_copy_needs_consent_and_attach_brings_it_back(make_sandbox: Make
 
     result = volume(storage, "replace", POD, "--accept-data-loss").expect(0)
     assert ids_in(storage, database) == set()
-    undo(storage, result).expect(0, f"These pods have the volumes now: {POD}.")
+    undo(storage, result).expect(6, f"depend on {POD}: {database}")  # it could have new documents
+    undone = undo(storage, result, "--accept-data-loss")
+    undone.expect(0, f"These pods have the volumes now: {POD}.")
     assert ids_in(storage, database) == {"only"}
     assert not any("/scale" in request.path for request in storage.sandbox.api.requests)
 
@@ -93,22 +94,88 @@ def test_all_pvcs_are_deleted_before_the_first_pod(make_sandbox: Make) -> None:
     assert ids_in(storage) == documents
 
 
-def test_a_repetition_changes_nothing_until_an_hour_has_passed(make_sandbox: Make) -> None:
+def stop_during_the_refill(storage: Storage) -> None:
+    """Runs ``replace`` until the pod is in its initContainer, as before a Ctrl-C."""
+    storage.inits[POD] = 1, "Refilling."
+    with patch("couchdiscover.commands.volume.command._Operator.wait_for_cluster"):
+        volume(storage, "replace", POD).expect(0)
+
+
+def test_a_repetition_during_the_refill_only_waits(make_sandbox: Make) -> None:
     storage = with_storage(make_sandbox)
-    volume(storage, "replace", POD).expect(0)
+    old = storage.volume_of(POD)
+    stop_during_the_refill(storage)
     new, writes = storage.volume_of(POD), [*storage.writes]
 
-    repeated = volume(storage, "replace", POD).expect(0)
+    def end_refill(_pod: str, request: Request) -> None:
+        if request.path.endswith("/log"):
+            storage.sandbox.start(POD)
 
-    assert storage.writes == writes
+    intercept(storage.sandbox, end_refill)
+    repeated = volume(storage, "replace", POD).expect(0, f"attach {old}")
+
+    assert (storage.volume_of(POD), storage.writes) == (new, writes)
     assert "sts couchdb couchdiscover/replace-1-`" in repeated.json["warnings"][0]
-    statefulset = storage.get("StatefulSet", "couchdb") or {}
-    task = json.loads(statefulset["metadata"]["annotations"]["couchdiscover/replace-1"])
-    task["ended"] = (datetime.now(UTC) - timedelta(minutes=61)).isoformat()
-    notes = {"couchdiscover/replace-1": json.dumps(task)}
-    storage.edit("StatefulSet", "couchdb", {"metadata": {"annotations": notes}})
-    volume(storage, "replace", POD).expect(0, f"attach {new}")
+
+
+@pytest.mark.parametrize("is_pending", [False, True], ids=["running", "on a dead machine"])
+def test_a_replacement_is_over_once_its_pod_has_been_ready(
+    make_sandbox: Make, is_pending: bool
+) -> None:
+    storage = with_storage(make_sandbox)
+    sandbox = storage.sandbox
+    stop_during_the_refill(storage)
+    del storage.inits[POD]
+    sandbox.start(POD)
+    run(sandbox, "run").expect(0)
+    sandbox.network.skip(60)
+    new = storage.volume_of(POD)
+    if is_pending:
+        storage.inits[POD] = 0, ""
+        sandbox.api.remove("Pod", storage.namespace, POD)
+        sandbox.stop(POD)
+    with patch("couchdiscover.commands.volume.command._Operator.wait_for_cluster"):
+        volume(storage, "replace", POD).expect(0, f"attach {new}")
     assert storage.volume_of(POD) != new
+
+
+@pytest.mark.parametrize("sees_volumes", [True, False])
+def test_delete_destroys_the_old_volume_after_the_same_check(
+    make_sandbox: Make, sees_volumes: bool
+) -> None:
+    storage, _ = with_only_copy(make_sandbox)
+    old = storage.volume_of(PODS[2])
+    if not sees_volumes:  # as with Kubernetes' role `admin`
+        storage.sandbox.api.forbid("*", "persistentvolumes")
+        volume(storage, "replace", PODS[2]).expect(5, "cannot list persistentvolumes", "--delete")
+    volume(storage, "replace", POD, "--delete").expect(6, "--accept-data-loss")
+
+    result = volume(storage, "replace", PODS[2], "--delete").expect(0, "have new volumes")
+
+    assert "undo" not in result.last_line
+    assert storage.destroyed == [old]
+    assert has_equal_copies(storage.sandbox, "orders")
+
+
+def test_the_old_volume_outlasts_a_refill_that_fails(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    old = storage.volume_of(POD)
+    storage.inits[POD] = 0, ""
+    with patch("couchdiscover.kube.storage_objects.PodObject.running_init", None):
+        volume(storage, "replace", POD, "--delete", "--timeout", "10s").expect(4)
+    volume(storage, "prune", "--delete", old).expect(6, f"{POD} is not known to be refilled")
+    assert not storage.destroyed
+
+
+def test_the_undo_of_a_move_to_a_larger_volume_stops_the_pods(make_sandbox: Make) -> None:
+    """Otherwise the StatefulSet would create a PVC that is too large for the old volume."""
+    storage = with_storage(make_sandbox)
+    old = storage.volume_of(POD)
+    storage.ask_for(20)
+    result = volume(storage, "replace", POD).expect(0)
+    undo(storage, result).expect(0, "Start StatefulSet couchdb with 3 pods")
+    assert storage.volume_of(POD) == old
+    assert len(storage.names(PV)) == 4
 
 
 def test_after_an_undo_the_same_command_replaces_again(make_sandbox: Make) -> None:
@@ -120,14 +187,12 @@ def test_after_an_undo_the_same_command_replaces_again(make_sandbox: Make) -> No
     assert storage.volume_of(POD) != old
 
 
-def test_a_pvc_whose_volume_is_gone_is_replaced_once(make_sandbox: Make) -> None:
+def test_a_pvc_whose_volume_is_gone_is_replaced_without_an_undo(make_sandbox: Make) -> None:
     storage = with_storage(make_sandbox)
     storage.sandbox.stop(POD)
     storage.sandbox.api.remove(PV, "", storage.volume_of(POD))
     assert "undo" not in volume(storage, "replace", POD).expect(0).last_line
-    new = storage.volume_of(POD)
-    volume(storage, "replace", POD).expect(0)
-    assert storage.volume_of(POD) == new
+    assert has_equal_copies(storage.sandbox, "orders")
 
 
 def test_a_pod_that_never_ends_is_explained_and_can_be_undone(make_sandbox: Make) -> None:
@@ -211,9 +276,8 @@ def test_it_checks_again_if_another_pod_is_replaced_during_the_question(make_san
 
     def lose_another_pod(*_: object, **__: object) -> None:
         storage.sandbox.stop(PODS[2])
-        deletion = {"metadata": {"deletionTimestamp": "2026-05-04T10:00:00Z"}}
-        storage.edit(PVC, f"data-{PODS[2]}", deletion)
+        storage.delete_pvc(f"data-{PODS[2]}")
 
     with patch("couchdiscover.commands.volume.command._confirm", lose_another_pod):
         volume(storage, "replace", POD).expect(6, "Nothing was changed")
-    assert storage.writes == []
+    assert storage.writes == ONLY_THE_TURN

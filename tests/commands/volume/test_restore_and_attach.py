@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make
+from tests.support.setups.nodes import Make, put
 from tests.support.setups.storage import PV, PVC, SNAPSHOT, Storage
 from tests.support.setups.volumes import (
     PODS,
@@ -84,7 +84,7 @@ def test_the_same_snapshots_are_restored_again_only_on_purpose(make_sandbox: Mak
     storage = with_backup(make_sandbox)
     first = volume(storage, "restore", *SNAPSHOTS).expect(0)
     restored = storage.volume_of(PODS[0])
-    assert volume(storage, "restore", *SNAPSHOTS).json["message"] == first.json["message"]
+    assert volume(storage, "restore", *SNAPSHOTS).json["message"] in first.json["message"]
     start(storage)
     volume(storage, "restore", *SNAPSHOTS).expect(3, "sts couchdb couchdiscover/restore-`")
     assert storage.volume_of(PODS[0]) == restored
@@ -178,3 +178,38 @@ def test_a_volume_that_its_pod_has_already_stays(make_sandbox: Make) -> None:
 def test_a_forgotten_snapshot_is_pointed_out(make_sandbox: Make) -> None:
     result = volume(with_backup(make_sandbox), "restore", *SNAPSHOTS[:2]).expect(0, "with 2 pods")
     assert result.json["warnings"][0].startswith("You have named 2 snapshots for 3 pods.")
+
+
+def test_both_plans_say_that_newer_documents_disappear(make_sandbox: Make) -> None:
+    storage = with_backup(make_sandbox)
+    restored = volume(storage, "restore", *SNAPSHOTS).expect(0)
+    start(storage)
+    for result in (restored, undo(storage, restored).expect(0)):
+        assert "will disappear from the cluster" in result.err.partition("The plan for")[0]
+
+
+def test_a_restore_names_the_volumes_that_have_outlived_their_pvcs(make_sandbox: Make) -> None:
+    storage = with_backup(make_sandbox)
+    storage.settle(replicas=0)
+    old = [*map(storage.volume_of, PODS)]
+    for name, pvc in zip(old, PVCS, strict=True):
+        storage.edit(PV, name, {"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
+        storage.delete_pvc(pvc)
+    storage.settle()
+    (warning,) = volume(storage, "restore", *SNAPSHOTS, "--dry-run").expect(3).json["warnings"]
+    assert f"could have newer data than the snapshots: {', '.join(old)}" in warning
+
+
+@pytest.mark.parametrize(
+    ("copies", "code", "text"),
+    [(3, 0, "restored too few volumes"), (1, 3, "Some data is only on members that have no pod")],
+)
+def test_adopt_notices_too_few_snapshots(
+    make_sandbox: Make, copies: int, code: int, text: str
+) -> None:
+    storage = with_storage(make_sandbox)
+    put(storage.sandbox, PODS[0], f"/spread?q=3&n={copies}")
+    storage.sandbox.network.skip(60)
+    volume(storage, "restore", *map(storage.snapshot, SNAPSHOTS, PODS[:2])).expect(0)
+    storage.settle(replicas=2)
+    assert text in run(storage.sandbox, "adopt").expect(code).err

@@ -1,13 +1,14 @@
 """Adds PVCs, PersistentVolumes, snapshots and their controllers to a sandbox with simulated nodes.
 
-The controllers take one action for each request to the API, so a command meets every state in
-between, such as a PVC that waits for its pod to end. ``tests/e2e/test_volumes.py`` runs the same
+By default, the controllers take one action for each request to the API, so a command meets every
+state in between, such as a PVC that waits for its pod to end. Real controllers can be much faster
+or slower than that, which ``Storage.pace`` imitates. ``tests/e2e/test_volumes.py`` runs the same
 commands against the real controllers.
 """
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any
 
@@ -21,6 +22,7 @@ PVC, PV, SNAPSHOT = "PersistentVolumeClaim", "PersistentVolume", "VolumeSnapshot
 
 _PATH = re.compile(r"/apis?/(?:[^/]+/)?v1(?:/namespaces/[^/]+)?/([^/]+)(?:/([^/]+))?(/log)?")
 _VERBS = {"POST": "create", "PATCH": "patch", "DELETE": "delete"}
+_DELETION = {"metadata": {"deletionTimestamp": "2026-05-04T10:00:00Z"}}
 _TEMPLATE = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
 
 
@@ -52,11 +54,13 @@ class Storage:
         """The pods that never end, as on a dead machine."""
         self.inits = dict[str, tuple[int, str]]()
         """For each pod that is held up by its initContainer: its restarts, and its last line."""
+        self.pace: Callable[[Request], int] = lambda request: request.method != "PATCH"
+        """How many actions the controllers take before a request. A patch can depend on the version
+        that was just read, so they must not always get in its way."""
         self._mounted = dict[str, str]()
         self._ending = set[str]()
         self._numbers, self._generation = count(), 1
-        claims = [{"metadata": {"name": name}, "spec": _TEMPLATE} for name in templates]
-        sandbox.edit_statefulset("spec", volumeClaimTemplates=claims)
+        self.ask_for(10)
         self._api.controllers[self.namespace, self._name] = self.scale
         self._api.extension = self._respond
         self.settle()
@@ -102,6 +106,37 @@ class Storage:
         spec = {"volumes": [{"name": "any", "persistentVolumeClaim": {"claimName": pvc}}]}
         self._api.put({"kind": "Pod", "metadata": self._metadata(name), "spec": spec})
 
+    def ask_for(self, gibibytes: int) -> None:
+        """Sets the size in the volumeClaimTemplates, as by creating the StatefulSet again."""
+        self._template = merged(
+            _TEMPLATE, {"resources": {"requests": {"storage": f"{gibibytes}Gi"}}}
+        )
+        claims = [{"metadata": {"name": name}, "spec": self._template} for name in self._templates]
+        self.sandbox.edit_statefulset("spec", volumeClaimTemplates=claims)
+
+    def delete_pvc(self, name: str) -> None:
+        """Does what ``kubectl delete pvc`` does. The PVC stays for as long as a pod uses it."""
+        self.edit(PVC, name, _DELETION)
+
+    def content(self, volume: str) -> Volume | None:
+        """Returns the files on a volume, or None if no node has ever written any."""
+        pods = [pod for pod, name in self._mounted.items() if name == volume]
+        if pods and pods[0] in self.sandbox.nodes:
+            return self.sandbox.node(pods[0]).volume
+        return self.disks.get(volume)
+
+    def is_serving(self, pod: str) -> bool:
+        """Whether a pod has passed its initContainers, and is not about to end."""
+        sandbox = self.sandbox
+        if (
+            pod not in sandbox.nodes
+            or pod not in sandbox.pods
+            or pod in {*self._ending, *self.inits}
+        ):
+            return False
+        # A real pod's initContainer ends by writing the volume marker, as any other `run` does.
+        return "couchdiscover" in sandbox.node(pod).dbs.local
+
     def scale(self, replicas: int) -> None:
         """Sets the replicas, and leaves the rest to the controllers."""
         self._generation += replicas != self.sandbox.replicas
@@ -119,9 +154,9 @@ class Storage:
 
     def _respond(self, request: Request) -> Response | None:
         """Answers the writes and the requests for logs, and leaves the rest to the API."""
-        # A patch can depend on the version that was just read, so do not always get in its way.
-        if request.method != "PATCH":
-            self._act()
+        for _ in range(self.pace(request)):
+            if not self._act():
+                break
         path = _PATH.fullmatch(request.path)
         if path is None or not (path[3] or request.method in _VERBS):
             return None
@@ -152,8 +187,7 @@ class Storage:
         expected = body.get("preconditions") or body.get("metadata", {})
         if any(expected[k] != old["metadata"][k] for k in {"uid", "resourceVersion"} & {*expected}):
             raise target.status(409, "Conflict", "the object has been modified")
-        deletion = {"metadata": {"deletionTimestamp": "2026-05-04T10:00:00Z"}}
-        return dict(merged(old, deletion if target.verb == "delete" else body))
+        return dict(merged(old, _DELETION if target.verb == "delete" else body))
 
     def _metadata(self, name: str) -> Object:
         return {"name": name, "namespace": self.namespace}
@@ -179,7 +213,8 @@ class Storage:
             self.sandbox.edit_statefulset("status", observedGeneration=self._generation)
         for pod in self.sandbox.existing:
             volumes = [{"persistentVolumeClaim": {"claimName": pvc}} for pvc in self._pvcs_of(pod)]
-            patch: Object = {"spec": {"volumes": volumes}}
+            phase = "Running" if self.is_serving(pod) else "Pending"
+            patch: Object = {"spec": {"volumes": volumes}, "status": {"phase": phase}}
             if pod in self.inits:
                 init = {"name": "join", "command": ["couchdiscover", "run"]}
                 status = {
@@ -188,9 +223,9 @@ class Storage:
                     "state": {"running": {}},
                 }
                 patch["spec"]["initContainers"] = [init]
-                patch["status"] = {"initContainerStatuses": [status]}
+                patch["status"]["initContainerStatuses"] = [status]
             if pod in self._ending:
-                patch["metadata"] = {"deletionTimestamp": "2026-05-04T10:00:00Z"}
+                patch |= _DELETION
             self.edit("Pod", pod, patch)
 
     def _pvcs_of(self, pod: str) -> list[str]:
@@ -250,7 +285,11 @@ class Storage:
         wanted, spec = self._metadata(pvc["metadata"]["name"]), pvc["spec"]
         for volume in self._api.find(PV):
             name = str(volume["metadata"]["name"])
-            if volume["spec"]["claimRef"] == wanted and spec.get("volumeName", name) == name:
+            is_reserved = volume["spec"]["claimRef"] == wanted
+            fits = _gibibytes(volume["spec"]["capacity"]) >= _gibibytes(
+                spec["resources"]["requests"]
+            )
+            if is_reserved and fits and spec.get("volumeName", name) == name:
                 return name
         if "volumeName" in spec:
             return None
@@ -273,7 +312,9 @@ class Storage:
         for pod in (pod for pod in self.sandbox.pods if pod not in self._mounted):
             pvcs = {name: self.get(PVC, name) for name in self._pvcs_of(pod)}
             for name in (name for name, pvc in pvcs.items() if pvc is None):
-                self._api.put({"kind": PVC, "metadata": self._metadata(name), "spec": _TEMPLATE})
+                self._api.put(
+                    {"kind": PVC, "metadata": self._metadata(name), "spec": self._template}
+                )
                 yield
             if all(map(_is_usable, pvcs.values())):
                 volume = self._mounted[pod] = self.volume_of(pod, self._templates[0])
@@ -285,6 +326,10 @@ class Storage:
                 elif pod not in self.sandbox.existing:
                     self.sandbox.start(pod)
                 yield
+
+
+def _gibibytes(resources: Object) -> int:
+    return int(resources["storage"].removesuffix("Gi"))
 
 
 def _is_usable(pvc: Object | None) -> bool:

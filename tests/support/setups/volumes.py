@@ -12,6 +12,9 @@ from tests.support.setups.storage import Storage
 PODS = [f"couchdb-{number}" for number in range(3)]
 SNAPSHOTS = [f"monday-{number}" for number in range(3)]
 
+ONLY_THE_TURN = ["PATCH statefulsets/couchdb"]
+"""The writes of a command that has taken its turn, and has then found nothing that it may do."""
+
 
 def with_storage(make: Make, nodes: int = 3, templates: tuple[str, ...] = ("data",)) -> Storage:
     """Returns a verified cluster with ``orders``, whose pods have PVCs."""
@@ -45,10 +48,10 @@ def volume(storage: Storage, *words: str) -> Result:
     return result
 
 
-def undo(storage: Storage, result: Result) -> Result:
+def undo(storage: Storage, result: Result, *options: str) -> Result:
     """Runs the command with which a result's last line says that it can be undone."""
     (command,) = re.findall(r"To undo, run `couchdiscover volume (.*?)`", result.json["message"])
-    return volume(storage, *shlex.split(command))
+    return volume(storage, *shlex.split(command), *options)
 
 
 def ids_in(storage: Storage, database: str = "orders", pod: str = PODS[0]) -> set[str]:

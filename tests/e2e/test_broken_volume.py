@@ -1,4 +1,4 @@
-"""Guards against docs/how-to/kubernetes-nodes.md deleting a PVC that the cluster still needs.
+"""Guards against docs/how-to/volumes.md deleting a PVC that the cluster still needs.
 
 A volume breaks while its Kubernetes node keeps running, so unlike ``test_kubernetes_nodes.py``,
 this test also works on a cluster that others use.
@@ -11,20 +11,18 @@ import pytest
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.blocks import block_of
 from tests.support.pages.guide_reader import Reader, run_block
 from tests.support.waiting import wait_until
 
-GUIDE = "docs/how-to/kubernetes-nodes.md"
+GUIDE = "docs/how-to/volumes.md"
 PAGE = ROOT / GUIDE
-CHECK = "couchdiscover check --statefulset db-couchdb --all-copies\n"
 REPLACE = 'couchdiscover volume replace "${POD:?}" --statefulset'
 REPLACE_ANYWAY = 'couchdiscover volume replace "${POD:?}" --accept-data-loss'
 BROKEN, HEALTHY, HOPELESS = "db-couchdb-0", "db-couchdb-1", "db-couchdb-2"
 DOCUMENTS = 100
 
 
-@pytest.mark.runs(GUIDE, "POD=", CHECK, REPLACE, "kubectl rollout", REPLACE_ANYWAY)
+@pytest.mark.runs(GUIDE, REPLACE, "kubectl rollout", REPLACE_ANYWAY)
 def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -32,8 +30,6 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
     assert namespace.ask(HEALTHY, "/orders", "PUT")["ok"]
     namespace.ask(HEALTHY, "/orders/_bulk_docs?w=3", "POST", {"docs": [{}] * DOCUMENTS})
-    assert f"POD={BROKEN}" in block_of(PAGE, "POD=")
-    run_block(namespace, PAGE, "POD=")
     pvc = namespace.get("pvc", f"data-{BROKEN}")["metadata"]
 
     def fail(start: str, pod: str = BROKEN) -> str:
@@ -53,19 +49,17 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
         wait_until(lambda: report() == "no", 120)
 
     break_volume(BROKEN)
-    assert f"These databases depend on {BROKEN}: single." in fail(CHECK)
-    fail(REPLACE)
+    assert f"These databases depend on {BROKEN}: single." in fail(REPLACE)
 
     namespace.ask(HEALTHY, "/single", "DELETE")
     wait_until(lambda: report() == "yes", 120)
-    print(fail(CHECK))
     fail(REPLACE, HEALTHY)
     print(run_block(namespace, PAGE, REPLACE, POD=BROKEN))
     run_block(namespace, PAGE, "kubectl rollout")
     assert namespace.get("pvc", f"data-{BROKEN}")["metadata"]["uid"] != pvc["uid"]
     assert namespace.count_own_documents(BROKEN, "orders") == DOCUMENTS
 
-    # "The check never says yes". A second replacement of the same pod would be a repetition.
+    # "The check never says yes".
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
     break_volume(HOPELESS)
     assert "shards_lost" in reader.fail(GUIDE, REPLACE_ANYWAY, POD=HOPELESS)
