@@ -33,6 +33,8 @@ couchdb:
     #   uuid: required. Use the output of `openssl rand -hex 16`, and never change it.
     couch_peruser:
       cluster_start_period: 60 # seconds; if `_users` does not exist by then, CouchDB disables per-user databases
+    fabric:
+      serialize_worker_startup: false # otherwise releases after 3.5 refuse valid writes with 409 while a copy is behind
 
   # The official chart would generate a new password for its own Secret at every upgrade. Instead, name your Secret in
   # extraSecretName, or let templates/credentials.yaml create one.

@@ -50,6 +50,19 @@ spec:
     matchLabels:
       app.kubernetes.io/name: couchdb
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: couchdb-settings
+  labels:
+    app.kubernetes.io/name: couchdb
+data:
+  # After 3.5, CouchDB would write to one copy after the other, so that a copy which is slightly behind
+  # refuses valid writes with 409. Older releases ignore this setting.
+  settings.ini: |
+    [fabric]
+    serialize_worker_startup = false
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -213,10 +226,17 @@ spec:
               mountPath: /opt/couchdb/etc/default.d/20-uuid.ini
               subPath: uuid.ini
               readOnly: true
+            - name: settings
+              mountPath: /opt/couchdb/etc/default.d/25-settings.ini
+              subPath: settings.ini
+              readOnly: true
       volumes:
         - name: uuid
           configMap:
             name: couchdb-uuid
+        - name: settings
+          configMap:
+            name: couchdb-settings
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -23,6 +23,8 @@ config:
 ingress:
   enabled: true
   className: nginx
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-body-size: 100m # with the default of 1m, a larger sync gets 413 and stores nothing
   hosts:
     - host: db.example.org
       paths:

@@ -325,6 +325,7 @@ class RealNode:
                 "uri_file": str(self.folder / "couchdb.uri"),
             },
             "chttpd": {"bind_address": self.address, "port": str(self.port)},
+            "fabric": {"serialize_worker_startup": "false"},  # as in our chart
             "log": {"writer": "file", "file": str(self.log), "level": "notice"},
             "smoosh": {"state_dir": str(self.data)},
         }

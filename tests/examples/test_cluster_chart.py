@@ -205,7 +205,7 @@ def test_values_of_the_first_release_of_the_chart(tmp_path: Path) -> None:
     later = ["secretKeys", "service", "ingress", "metrics", "extraObjects", "extraVolumes"]
     later += ["couchdbVersion", "initResources", "podSecurityContext", "containerSecurityContext"]
     later += ["extraPorts", "sidecars", "extraInitContainers"]
-    later += ["serviceAccount", "secretComesLater", "besideOtherClusters"]
+    later += ["serviceAccount", "secretComesLater", "besideOtherClusters", "ipv6"]
     for key in (*later, "extraVolumeMounts"):
         del values[key]
     del values["storage"]["annotations"], values["storage"]["subPath"]

@@ -188,8 +188,22 @@ not log in instead, because failed logins with the administrator's password coul
 {{- if eq (toString $chttpd.require_valid_user) "true" }}
 {{- $_ := set $chttpd "require_valid_user_except_for_up" true }}
 {{- end }}
+{{- /*
+After 3.5, CouchDB would write to one copy after the other, and take the first conflict as final. A copy that is slightly
+behind then refuses valid writes, and a silent node delays all of them. Older releases ignore the setting. It is here and
+not in values.yaml, so that `--reuse-values` and `config: null` keep it.
+*/}}
+{{- $fabric := $config.fabric | default dict }}
+{{- if kindIs "invalid" $fabric.serialize_worker_startup }}
+{{- $_ := set $config "fabric" (set $fabric "serialize_worker_startup" false) }}
+{{- end }}
+{{- /* CouchDB's address "any" means only IPv4, whereas "::" means both. */}}
+{{- if .Values.ipv6 }}
+{{- $_ := set $config "chttpd" (merge $chttpd (dict "bind_address" "::")) }}
+{{- end }}
 {{- if include "couchdb-cluster.hasMetrics" . }}
-{{- $_ := set $config "prometheus" (merge (dict "additional_port" true "bind_address" "any" "port" 17986) ($config.prometheus | default dict)) }}
+{{- $address := .Values.ipv6 | default false | ternary "::" "any" }}
+{{- $_ := set $config "prometheus" (merge (dict "additional_port" true "bind_address" $address "port" 17986) ($config.prometheus | default dict)) }}
 {{- end }}
 {{- if include "couchdb-cluster.uuid" . }}
 {{- /*

@@ -90,6 +90,9 @@ spec:
               {{- .Files.Get "files/refuse-copied-pod.sh" | trim | nindent 14 }}
               {{- .Files.Get "files/check-volume.sh" | trim | nindent 14 }}
               {{- .Files.Get "files/close-new-volume.sh" | trim | nindent 14 }}
+              {{- if .Values.ipv6 }}
+              {{- .Files.Get "files/name-node.sh" | trim | nindent 14 }}
+              {{- end }}
               cp -R /opt/couchdb/etc/local.d/. "$LOCAL_D"
           env:
             - name: POD
@@ -144,6 +147,9 @@ spec:
           otherwise grow with the container's limit of open files.
           */}}
           {{- $flags := "-name couchdb +Q 65536" }}
+          {{- if .Values.ipv6 }}
+          {{- $flags = "-args_file /opt/couchdb/etc/local.d/name.args -proto_dist inet6_tcp +Q 65536" }}
+          {{- end }}
           env:
             {{- include "couchdb-cluster.fromSecret" (list . "COUCHDB_USER" "COUCHDB_PASSWORD" "COUCHDB_SECRET" "COUCHDB_ERLANG_COOKIE") | trim | nindent 12 }}
             {{- range .Values.env }}

@@ -7,6 +7,9 @@ So a run first writes an entry to the in-memory configuration of the *coordinato
 which the others join, and holds the lock if it then finds no other entry there.
 docs/design/run-design.md#the-creation-lock explains why that suffices.
 
+The same lock, on a new node itself, keeps a late run from closing that node again after another
+run has opened it (``repair/apply/maintenance.py``).
+
 The lease that protects shard moves cannot be used instead, because it is held for hours, and a
 starting pod must not wait that long.
 """
@@ -14,6 +17,7 @@ starting pod must not wait that long.
 import contextlib
 import random
 import secrets
+from collections.abc import Iterator
 
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.writer import NodeWriter
@@ -33,7 +37,7 @@ so the clocks of different pods are never compared.
 PAUSE_SECONDS = 0.05, 0.3
 """The limits of a random pause, which keeps two colliding runs from retrying at the same moment."""
 
-BUSY = "another request could still be creating databases"
+BUSY = "another request could still be setting up the cluster"
 """It says "request" because an entry can outlive its run, while CouchDB is still at work."""
 
 
@@ -58,6 +62,16 @@ class CreationLock:
             if not is_taken:
                 self.release()
         return is_taken
+
+    @contextlib.contextmanager
+    def held(self) -> Iterator[None]:
+        """Waits for the lock, and holds it during the block. Raises CouchFailure."""
+        while not self.take():
+            self.wait_until_free()
+        try:
+            yield
+        finally:
+            self.release()
 
     def release(self) -> None:
         """Deletes this run's entry. A failure is ignored, because the entry expires anyway."""

@@ -21,6 +21,7 @@ from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.move_trouble import send_slowly
 from tests.support.setups.nodes import Make, ask, put, send_request
 from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.updates import updating
 
 pytestmark = pytest.mark.slow
 
@@ -128,7 +129,8 @@ def run_clients(sandbox: Sandbox) -> Iterator[Clients]:
     for thread in threads:
         thread.start()
     try:
-        yield clients
+        with updating(sandbox, DATABASES[-1], sandbox.pods[:3]):
+            yield clients
     finally:
         clients.over.set()
         for thread in threads:

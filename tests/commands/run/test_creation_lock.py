@@ -14,7 +14,7 @@ from tests.support.setups.nodes import Make, ask, assert_ready, finish_setup
 from tests.support.setups.sandbox import Sandbox
 
 ENTRIES = "/_node/_local/_config/couchdiscover"
-BUSY = "another request could still be creating databases"
+BUSY = "another request could still be setting up the cluster"
 
 
 def creates_database(request: Request) -> bool:

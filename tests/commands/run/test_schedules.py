@@ -45,6 +45,10 @@ def test_each_situation_keeps_the_invariants_under_a_fixed_schedule(seed: int) -
     play(seed)
 
 
+def test_a_job_pauses_while_it_admits_a_node_that_its_pod_then_opens() -> None:
+    play(917064)
+
+
 def test_a_pod_gets_its_address_during_the_second_look_of_another() -> None:
     play(411)
 

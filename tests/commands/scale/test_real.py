@@ -19,6 +19,7 @@ from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.nodes import Make, ask, put, send_request
 from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.updates import updating
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
@@ -84,7 +85,8 @@ def writing_client(sandbox: Sandbox, database: str) -> Iterator[None]:
     client = threading.Thread(target=write)
     client.start()
     try:
-        yield
+        with updating(sandbox, database, [FIRST]):
+            yield
     finally:
         over.set()
         client.join()

@@ -104,6 +104,8 @@ class Clients:
                     self.revisions[row["id"]] = row["rev"]
                     self.doubtful.remove(row["id"])
                     (self._live.discard if "_deleted" in fields else self._live.add)(row["id"])
+                elif row["error"] == "conflict" and row["id"] not in self._purged:
+                    self.faults.append(f"a false conflict for {row['id']}")
 
     def purge(self, count: int) -> list[str]:
         """Purges documents that were never purged before, and returns their names."""

@@ -243,6 +243,15 @@ def a_release_that_is_not_supported(make: Make) -> Iterator[Sandbox]:
         sandbox.upgrade(pod, "3.5.2")
 
 
+@situation("couchdb_untested", (0, 0, 0, 0))
+def a_release_after_the_tested_ones(make: Make) -> Iterator[Sandbox]:
+    sandbox = make_cluster(make, version="3.6.0")
+    yield sandbox
+    for pod in sandbox.pods:
+        sandbox.upgrade(pod, "3.5.2")
+    run(sandbox).expect(0)
+
+
 @situation("release_rolled_back", BLOCKS)
 def a_rollback_of_one_pod(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)

@@ -57,9 +57,15 @@ def take_over_maintenance(writer: NodeWriter) -> None:
 
 
 def admit_new_node(writer: NodeWriter) -> None:
-    """Reduces the mode in which a node has started to nolb, unless another run has ended it."""
-    if config_of(writer.config()).maintenance_owner.awaits_opening:
-        begin_maintenance(writer, MaintenanceOwner.JOIN)
+    """Reduces the mode in which a node has started to nolb, unless another run has ended it.
+
+    If another run opened the node between our reading and our write, we would close it again. So
+    both runs hold the node's ``CreationLock``, and the write expires before that lock does.
+    """
+    sections = writer.config()
+    if config_of(sections).maintenance_owner.awaits_opening:
+        writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.JOIN)
+        writer.set_in_memory(*MODE_SETTING, MaintenanceOwner.JOIN.mode, decided_on=sections)
 
 
 def open_new_node(writer: NodeWriter) -> None:
