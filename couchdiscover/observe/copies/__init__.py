@@ -5,8 +5,8 @@ has caught up, for example after a restart or the loss of a volume. So we compar
 ourselves, in order to delay a pod's readiness until its copies are complete.
 
 Read ``states.py`` first, which says when a copy counts as complete, and then ``watch.py``, which
-coordinates the reading. Most other modules are tools of ``watch.py``. ``indexes.py`` and
-``refill_indexes.py`` cover the wait for the indexes of new copies.
+coordinates the reading. Most other modules are tools of ``watch.py``. ``index_wait.py`` says when
+new copies are indexed, with the help of ``indexes.py`` and ``refill_indexes.py``.
 
 These terms are used throughout:
 

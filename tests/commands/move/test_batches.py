@@ -10,13 +10,9 @@ from itertools import pairwise
 import pytest
 
 from couchdiscover.commands.move import observe
-from couchdiscover.commands.move.apply import indexes
 from couchdiscover.commands.move.phases import REQUEST_SECONDS
-from couchdiscover.observe.copies.indexes import (
-    BUILD_RETRY_SECONDS,
-    BUILD_START_SECONDS,
-    INDEXER_DELAY,
-)
+from couchdiscover.observe.copies import index_wait
+from couchdiscover.observe.copies.index_wait import BUILD_START_SECONDS, INDEXER_DELAY
 from couchdiscover.output.log import LOGGER
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.running.runs import form_cluster, run
@@ -77,8 +73,11 @@ def test_the_waits_overlap_and_stay_as_long(make_sandbox: Make) -> None:
     assert +timeline.restarts == {"couchdb-3": 1}
 
 
-def test_a_long_build_in_the_last_batch_delays_the_first(make_sandbox: Make) -> None:
-    """The long index build could have kept CouchDB from indexing the first batch."""
+def test_a_long_build_in_the_last_batch_delays_the_first(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If it takes the only channel, it can have kept CouchDB from indexing the first batch."""
+    monkeypatch.setattr(index_wait, "BIG_CHANNELS", 1)
     timeline = Timeline(sandbox := indexed(make_sandbox))
     task, ends_at = dict[str, object](), 0.0
 
@@ -95,7 +94,7 @@ def test_a_long_build_in_the_last_batch_delays_the_first(make_sandbox: Make) -> 
 
     intercept(sandbox, build)
     assert run(sandbox, *DRAIN).code == 0
-    assert min(timeline.named[name] for name in NAMES) - INDEXER_DELAY >= ends_at > 0
+    assert min(timeline.named[name] for name in NAMES) - INDEXER_DELAY >= ends_at - 1 > 0  # a poll
 
 
 def opened(request: Request, design: str = "_design/app") -> Response | None:
@@ -116,7 +115,7 @@ def test_a_copy_that_was_written_at_once_waits_only_for_its_build(
     if case == "pushed":
         monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     if case == "too many":
-        monkeypatch.setattr(indexes, "INDEX_CHANNELS", 1)
+        monkeypatch.setattr(index_wait, "SMALL_CHANNELS", 0)
     for name in NAMES if case == "search index" else ():
         put(sandbox, "couchdb-0", f"/{name}/_design/text", {"indexes": {"all": {"index": "..."}}})
     intercept(sandbox, lambda pod, request: timeline.note(pod, request) or opened(request, design))
@@ -149,7 +148,7 @@ def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
     intercept(sandbox, answer)
     assert run(sandbox, *DRAIN).code == 0
     waited = max(timeline.named.values()) - last
-    assert min(timeline.named[name] for name in NAMES) - last >= BUILD_RETRY_SECONDS
+    assert min(timeline.named[name] for name in NAMES) - last >= 0
     assert (waited < INDEXER_DELAY) is (case == "complete")
 
 

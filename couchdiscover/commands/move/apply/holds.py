@@ -30,7 +30,7 @@ from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.copies.comparison import read_copy
-from couchdiscover.observe.copies.indexes import copy_of
+from couchdiscover.observe.copies.index_wait import copy_of
 
 
 def hold_purges(context: MoveContext, targets: Iterable[Copy]) -> None:

@@ -47,7 +47,8 @@ from couchdiscover.engine.verdicts import Wait
 from couchdiscover.engine.waiting import RETRY_SECONDS
 from couchdiscover.kube.shell import ShellFailure, ShellRefused
 from couchdiscover.observe.copies.comparison import read_copy
-from couchdiscover.observe.copies.indexes import FEW_CHANGES, copy_of, is_long
+from couchdiscover.observe.copies.index_wait import FEW_CHANGES, copy_of, is_big
+from couchdiscover.observe.copies.indexes import read_builds
 from couchdiscover.output.listing import describe_size
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.progress import Progress, Work
@@ -127,8 +128,8 @@ def _require_suitable(context: MoveContext, transfer: Transfer) -> Digest:
     if reason := seeding.obstacle(context.observation, transfer, designs[database]):
         raise CannotCopy(reason)
     # The copy of an unfinished index would stay unfinished, until a client has to wait for it.
-    builds = (task for task in context.first_writer.active_tasks() if "indexer" in task.type)
-    if any(copy_of(task) == transfer.source and is_long(task) for task in builds):
+    builds = read_builds(context.first_writer)
+    if any(copy_of(task) == transfer.source and is_big(task) for task in builds):
         raise CannotCopy("its source is building an index")
     return digest_of(designs[database])
 

@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-from couchdiscover.observe.copies import refill_indexes
-from couchdiscover.observe.copies.indexes import INDEXER_DELAY
+from couchdiscover.observe.copies import index_wait
+from couchdiscover.observe.copies.index_wait import INDEXER_DELAY
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.nodes import Make, ask, intercept, put, stop_pods
@@ -55,7 +55,7 @@ def test_the_maintenance_mode_ends_after_the_build(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The build takes longer than the wait for an indexer that does nothing."""
-    monkeypatch.setattr(refill_indexes, "INDEXER_DELAY", 3.0)
+    monkeypatch.setattr(index_wait, "INDEXER_DELAY", 3.0)
     modes = list[str | None]()
 
     def build(_second: int) -> tuple[int, int] | None:
