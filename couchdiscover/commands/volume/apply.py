@@ -79,6 +79,10 @@ class PlanApplier:
         for step in self._turn:
             ask_kubernetes(self._session, partial(self._complete, step))
 
+    def verify_turn(self) -> None:
+        """Raises Incomplete if another command has taken the turn."""
+        ask_kubernetes(self._session, self._writer.verify_turn)
+
     def apply(self, plan: Iterable[VolumeStep]) -> None:
         """Applies the steps in order, and waits until the PVCs that they delete are gone."""
         session, deletions = self._session, list[steps.DeletePvc]()
@@ -123,8 +127,7 @@ class _Writer:
     def advance(self, step: VolumeStep) -> str:
         """Returns "" if the step has taken effect, or else writes, and says what is missing."""
         if not (self._dry_run or isinstance(step, steps.WriteTasks)):
-            statefulset = self._storage.statefulsets.get(self._name)
-            self._require_turn(notes_on(statefulset) if statefulset else {})
+            self.verify_turn()
         match step:
             case steps.WriteTasks():
                 return self._write_tasks(step)
@@ -144,6 +147,11 @@ class _Writer:
                 return self._create(step)
             case _:
                 assert_never(step)
+
+    def verify_turn(self) -> None:
+        """Raises Incomplete if another command has written to the StatefulSet."""
+        statefulset = self._storage.statefulsets.get(self._name)
+        self._require_turn(notes_on(statefulset) if statefulset else {})
 
     def _statefulset(self, name: str) -> StatefulSet:
         return self._storage.kube.statefulset(self._storage.namespace, name)

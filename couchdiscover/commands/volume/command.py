@@ -121,8 +121,7 @@ def attach(session: Session) -> str:
     result = f"These pods have the volumes {when}: {join_names(done.pods)}."
     operator.wait_for_cluster([pod for pod in done.pods if pod in after.expected_pods])
     if after.replicas == 0:
-        with_pvc = {after.pod_of(pvc.metadata.name) for pvc in after.own_pvcs}
-        result += f" {_how_to_start(after, done.replicas or len(with_pvc))}"
+        result += f" {_how_to_start(after, done.replicas or after.replicas_for_all_pvcs)}"
     return operator.last_line(result, done)
 
 
@@ -169,6 +168,11 @@ class _Operator:
         )
         try:
             volumes, sees_volumes = storage.volumes.all(), True
+            # Some platforms let everybody read the volumes, but not change them.
+            if self._session.settings.delete and not self._session.settings.dry_run:
+                ours = (pvc.spec.volume_name for pvc in pvcs.values())
+                if any_volume := next(filter(volumes.__contains__, ours), None):
+                    storage.volumes.patch(any_volume, {}, dry_run=True)
         except Forbidden as error:
             if self._needs_volumes:
                 other = "`couchdiscover volume replace --delete`, or `prune` with that option"
@@ -209,6 +213,7 @@ class _Operator:
             raise Incomplete("Pods or volumes keep changing. Run the command again later.")
         applier.apply(step for step in wanted.steps if not isinstance(step, DestroyVolume))
         before_destroying()
+        applier.verify_turn()  # otherwise our result could be outdated
         applier.apply(step for step in wanted.steps if isinstance(step, DestroyVolume))
         return wanted
 

@@ -52,7 +52,7 @@ class Task(Struct, frozen=True):
     old: dict[str, str]
     """The PVCs to take away: for each UID, the name of its volume, or "" if it had none."""
     sources: tuple[str, ...] = ()
-    """The snapshots of a restore, or the volumes to attach."""
+    """The templates to replace, the snapshots of a restore, or the volumes to attach."""
     generation: int = 0
     """For a restore, ``Inventory.stopped_generation``. It grows if the pods are started again."""
     replicas: int = 0
@@ -72,7 +72,7 @@ class Inventory(Struct, frozen=True):
     pvcs: Mapping[str, Pvc]
     volumes: Mapping[str, PersistentVolume]
     sees_volumes: bool
-    """False if we may not read ``volumes``, which only ``list`` and ``--delete`` tolerate."""
+    """False if we may not use ``volumes``, which only ``list`` and ``--delete`` tolerate."""
     now: datetime
 
     def require_statefulset(self) -> StatefulSet:
@@ -137,6 +137,13 @@ class Inventory(Struct, frozen=True):
     def own_pvcs(self) -> list[Pvc]:
         """The StatefulSet's PVCs, whether or not their pods exist."""
         return [pvc for name, pvc in self.pvcs.items() if self.pod_of(name)]
+
+    @property
+    def replicas_for_all_pvcs(self) -> int:
+        """The number of pods with which each of ``own_pvcs`` is in use."""
+        names = [self.pod_at(0), *(pvc.metadata.name for pvc in self.own_pvcs)]
+        ordinals = [int(name.rpartition("-")[2]) for name in names]
+        return max(ordinals) - ordinals[0] + 1
 
     def pvc_with(self, volume: PersistentVolume) -> Pvc | None:
         """Returns the PVC in our namespace that is bound to a volume, if there is one."""

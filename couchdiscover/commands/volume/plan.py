@@ -168,7 +168,7 @@ def plan_replace(inventory: Inventory, settings: Settings) -> Plan:
         names = [f"{template}-{pod}" for template in templates]
         pvcs = [inventory.pvcs[name] for name in names if name in inventory.pvcs]
         annotation = REPLACE_TASK + pod.rpartition("-")[2]
-        earlier = _unfinished_replacement(inventory, annotation, pvcs)
+        earlier = _unfinished_replacement(inventory, annotation, templates, pvcs)
         if inventory.pod_of(names[0]) != pod or not (pvcs or earlier):
             raise InvalidConfig(
                 f"StatefulSet {inventory.name} has no pod {pod} with a PVC. Run `couchdiscover "
@@ -176,7 +176,7 @@ def plan_replace(inventory: Inventory, settings: Settings) -> Plan:
             )
         if attaching:  # otherwise the user has reserved an empty volume
             _refuse_reserved(v for v in inventory.kept.values() if v.spec.claim_ref.name in names)
-        task = tasks[annotation] = earlier or Task(inventory.now, _volumes_by_uid(pvcs))
+        task = tasks[annotation] = earlier or Task(inventory.now, _volumes_by_uid(pvcs), templates)
         remaining = [pvc for pvc in pvcs if pvc.metadata.uid in task.old]
         if not remaining:
             warnings += [
@@ -200,30 +200,30 @@ def plan_replace(inventory: Inventory, settings: Settings) -> Plan:
 
 
 def _unfinished_replacement(
-    inventory: Inventory, annotation: str, pvcs: Sequence[Pvc]
+    inventory: Inventory, annotation: str, templates: tuple[str, ...], pvcs: Sequence[Pvc]
 ) -> Task | None:
     """Returns the task for a pod with these PVCs, unless it has been Ready on its new volume."""
-    if (task := inventory.task(annotation)) is None:
+    if (task := inventory.task(annotation)) is None or task.sources != templates:
         return None
     has_old_pvc = any(pvc.metadata.uid in task.old for pvc in pvcs)
     return task if has_old_pvc or all(map(inventory.is_first_start, pvcs)) else None
 
 
-def _replaced_templates(inventory: Inventory, settings: Settings) -> list[str]:
+def _replaced_templates(inventory: Inventory, settings: Settings) -> tuple[str, ...]:
     """Returns the template for the data, and the one for view indexes if they are separate.
 
     CouchDB keeps an index that is newer than its data, so that views would silently lack documents.
     """
     data, index = inventory.data_template(settings.container), settings.index_template
     if index == "none" or (index is None and inventory.templates == [data]):
-        return [data]
+        return (data,)
     if index is None or index == data or index not in inventory.templates:
         raise InvalidConfig(
             f"StatefulSet {inventory.name} has these volumeClaimTemplates: "
             f"{join_names(inventory.templates)}. Old view indexes must not stay, so set "
             f"--index-template to the one with the indexes, or to `none` if they are in {data}."
         )
-    return [data, index]
+    return data, index
 
 
 # --- restore ---
@@ -257,10 +257,11 @@ def plan_restore(
     creations = [step for step in creations if step.pvc not in restored]
     if inventory.statefulset is None and old_pvcs:
         raise _occupied(inventory, old_pvcs[0])
+    task = replace(task, old=task.old | _volumes_by_uid(old_pvcs))
     tasks = {RESTORE_TASK: task} if inventory.statefulset else {}
     changes: list[VolumeStep] = [
         *_write_tasks(inventory, tasks),
-        *(_outdate(inventory, old_pvcs, task) if creations else ()),
+        *(_outdate(inventory, old_pvcs, task) if creations or old_pvcs else ()),
         *_stop(inventory, present, restored),
         *_delete(inventory, old_pvcs),
         *creations,
@@ -291,6 +292,10 @@ def _restore_task(
                 "new volumes since. To restore them again, first "
                 f"{_forget(inventory, RESTORE_TASK)}."
             )
+    # The volumes of one cluster must get one note, even if two restores take them away.
+    if task and any(pvc.metadata.uid in task.old for pvc in present):
+        old = task.old | _volumes_by_uid(present)
+        return Task(task.began, old, settings.names, generation)
     return replace(_task(inventory, RESTORE_TASK, settings.names, present), generation=generation)
 
 
@@ -381,7 +386,9 @@ def plan_attach(inventory: Inventory, settings: Settings) -> Plan:
     _require_whole_set(inventory, wanted)
     volumes = tuple(sorted(each.volume.metadata.name for each in wanted))
     pending = [each for each in wanted if each.displaced or not _is_attached(inventory, each)]
-    undoes_restore = any(restore_after(each.volume) for each in pending)
+    # A restore that was given up leaves its note on volumes that have never left their pods.
+    kept = [each.volume for each in pending if not inventory.pvc_with(each.volume)]
+    undoes_restore = any(map(restore_after, kept))
     rest = _rest_of_cluster(inventory, wanted)
     displaced = [each.displaced for each in wanted if each.displaced]
     displaced += _newer_than_restore(inventory, pending, rest) if undoes_restore else []
@@ -533,6 +540,9 @@ def _require_whole_set(inventory: Inventory, wanted: Sequence[_Attachment]) -> N
     names = [*targets, *(each.volume.metadata.name for each in wanted)]
     if repeated := [name for name in names if names.count(name) > 1]:
         raise InvalidConfig(f"Two of the names lead to {repeated[0]}. Remove one of them.")
+
+    rivals = (v for name, v in inventory.kept.items() if name not in names)
+    _refuse_reserved(v for v in rivals if v.spec.claim_ref.name in targets)
 
     def set_of(volume: PersistentVolume) -> tuple[str, str]:
         return note_of(volume), "" if keeper_of(volume) == "restore" else _pod_for(
@@ -716,9 +726,12 @@ def _delete(inventory: Inventory, pvcs: Iterable[Pvc]) -> list[steps.DeletePvc]:
         if users := [
             user for user, pod in inventory.pods.items() if name in pod.pvcs and user != own
         ]:
+            advice = "Remove that pod"
+            if pvc.metadata.deletion_timestamp:  # its volume could go with the pod
+                advice = "Stop no pod, create the pod's StatefulSet again"
             raise Unsafe(
                 f"Pod {users[0]} still uses PVC {name}, and two nodes on one volume would destroy "
-                "its files. Remove that pod, and run the command again."
+                f"its files. {advice}, and run the command again."
             )
         deletions.append(steps.DeletePvc(own, name, pvc.metadata.uid))
     return deletions

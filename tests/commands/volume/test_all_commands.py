@@ -201,6 +201,8 @@ def test_each_missing_permission_shows_before_any_change(make_sandbox: Make, set
     volume(model.storage, *model.words).expect(0)
     verbs = {"PATCH": "patch", "POST": "create", "DELETE": "delete"}
     needed = {tuple(write.partition("/")[0].split()) for write in model.storage.writes}
+    if "--delete" in case.words:  # which then leaves the volumes to their reclaim policy
+        needed.remove(("PATCH", "persistentvolumes"))
     api, before = case.storage.sandbox.api, ([*case.storage.writes], case.storage.sandbox.replicas)
     for method, resource in needed:
         api.forbid(verbs[method], resource)

@@ -5,10 +5,15 @@ tests/slow/test_volume_histories.py plays such combinations at random.
 
 import re
 import shlex
+from contextlib import AbstractContextManager
 from unittest.mock import patch
 
 import pytest
 
+from couchdiscover.commands.volume.apply import PlanApplier
+from couchdiscover.commands.volume.command import _Operator
+from couchdiscover.commands.volume.steps import DeletePvc, KeepVolume, VolumeStep
+from couchdiscover.errors import Incomplete
 from tests.support.running.runs import run
 from tests.support.running.scheduler import Load, Scheduler
 from tests.support.setups.nodes import Make, ask, create_database_on, put
@@ -137,3 +142,102 @@ def test_the_advice_to_prune_lets_a_scale_up_succeed(make_sandbox: Make) -> None
     run(storage.sandbox, *words).expect(6, "run `couchdiscover volume prune`")
     volume(storage, "prune").expect(0)
     run(storage.sandbox, *words).expect(0)
+
+
+def stopped_after(kind: type[VolumeStep]) -> AbstractContextManager[object]:
+    """Makes a command end with exit code 3 after its first step of this kind."""
+    complete = PlanApplier._complete
+
+    def complete_and_stop(applier: PlanApplier, step: VolumeStep) -> None:
+        complete(applier, step)
+        if type(step) is kind:
+            raise Incomplete("Stopped.")
+
+    return patch.object(PlanApplier, "_complete", complete_and_stop)
+
+
+def test_a_restore_with_a_corrected_index_template_keeps_the_indexes(make_sandbox: Make) -> None:
+    storage = with_backup(make_sandbox, templates=("data", "views"))
+    volume(storage, "restore", *SNAPSHOTS, "--index-template", "none").expect(0)
+    restored = volume(storage, "restore", *SNAPSHOTS, "--index-template", "views").expect(0)
+    undo(storage, restored).expect(0, "with 3 pods")
+    assert not storage.destroyed
+
+
+def test_a_replace_with_a_corrected_index_template_takes_the_indexes(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox, templates=("data", "views"))
+    old = storage.get("PersistentVolumeClaim", f"views-{PODS[1]}")["metadata"]["uid"]
+    with stopped_after(KeepVolume):
+        volume(storage, "replace", PODS[1], "--index-template", "none").expect(3)
+    volume(storage, "replace", PODS[1], "--index-template", "views").expect(0)
+    assert storage.get("PersistentVolumeClaim", f"views-{PODS[1]}")["metadata"]["uid"] != old
+
+
+def test_the_undo_of_a_restore_includes_what_a_stopped_one_has_taken(make_sandbox: Make) -> None:
+    storage = with_backup(make_sandbox)
+    old = [*map(storage.volume_of, PODS)]
+    others = [storage.snapshot(f"other-{pod}", pod) for pod in PODS]
+    with stopped_after(DeletePvc):
+        volume(storage, "restore", *SNAPSHOTS).expect(3)
+    storage.sandbox.network.skip(60)
+    undo(storage, volume(storage, "restore", *others).expect(0)).expect(0, "with 3 pods")
+    assert [*map(storage.volume_of, PODS)] == old
+
+
+def test_a_restore_that_was_given_up_does_not_hinder_a_rescue(make_sandbox: Make) -> None:
+    storage = with_backup(make_sandbox)
+    old = [*map(storage.volume_of, PODS)]
+    with stopped_after(KeepVolume):
+        volume(storage, "restore", *SNAPSHOTS).expect(3)
+    delete_all_pvcs(storage)
+    volume(storage, "attach", *old).expect(0, "with 3 pods")
+    assert not storage.destroyed
+
+
+def test_a_rescue_without_the_statefulset_does_not_advise_to_stop_a_pod(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    old = [*map(storage.volume_of, PODS)]
+    for pod in PODS:
+        storage.delete_pvc(f"data-{pod}")
+    storage.sandbox.api.remove("StatefulSet", storage.namespace, "couchdb")
+    with patch.object(storage, "pace", lambda _: 0), patch.object(storage, "settle"):
+        volume(storage, "attach", *old).expect(6, "Stop no pod")
+
+
+def test_the_advice_to_start_counts_a_pod_whose_volume_is_gone(make_sandbox: Make) -> None:
+    storage = with_backup(make_sandbox)
+    first, *others = map(storage.volume_of, PODS)
+    volume(storage, "restore", *SNAPSHOTS).expect(0)
+    volume(storage, "prune", "--delete", first).expect(0)
+    volume(storage, "attach", *others).expect(0, "with 3 pods")
+
+
+def test_no_second_volume_is_reserved_for_a_pvc(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    old = storage.volume_of(PODS[1])
+    volume(storage, "replace", PODS[1]).expect(0)
+    new = storage.volume_of(PODS[1])
+    with stopped_after(DeletePvc):
+        volume(storage, "attach", old).expect(3)
+    volume(storage, "attach", new).expect(6, f"Volume {old} is reserved")
+    volume(storage, "attach", old).expect(0)
+
+
+def test_delete_needs_no_right_to_change_volumes_that_it_may_read(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    old = storage.volume_of(PODS[1])
+    storage.sandbox.api.forbid("patch", "persistentvolumes")
+    volume(storage, "replace", PODS[1], "--delete").expect(0, "have new volumes")
+    assert storage.volume_of(PODS[1]) != old
+
+
+def test_a_replace_that_is_undone_during_its_refill_does_not_succeed(make_sandbox: Make) -> None:
+    storage = with_storage(make_sandbox)
+    old = storage.volume_of(PODS[1])
+    with Scheduler(storage.sandbox, Load.BUSY) as scheduler:
+        with patch.object(_Operator, "wait_for_cluster", lambda *_: scheduler.sleep(300)):
+            replacing = scheduler.start("volume", "replace", PODS[1], "--yes")
+            scheduler.sleep(60)
+        undoing = scheduler.start("volume", "attach", old, "--yes", "--accept-data-loss")
+        assert scheduler.wait(undoing).code == 0
+        assert "Another `couchdiscover volume`" in scheduler.wait(replacing).last_line
