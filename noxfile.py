@@ -255,6 +255,6 @@ def site(session: nox.Session) -> None:
     session.run("python", "-m", "tools.site.sources")
     # With `python -m`, Zensical finds our extension in tools/site.
     session.run("python", "-m", "zensical", "build", "--strict", "--clean")
-    session.run("python", "-m", "tools.site.mermaid")
+    session.run("python", "-m", "tools.site.scripts")
     tests = ("-q", "-n", "0", "tests/examples/test_built_site.py")
     session.run("pytest", *tests, env={"BUILT_SITE": str(ROOT / "build" / "site")})

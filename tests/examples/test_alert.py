@@ -113,7 +113,7 @@ def test_when_the_container_or_its_disk_is_in_trouble(
 
 def assert_fires(promtool: str, tmp_path: Path, series: Series, name: str, alerts: int) -> None:
     """Asserts how many alerts of this name are firing after 20 minutes."""
-    section = HELM_GUIDE.read_text().partition("## Metrics")[2]
+    section = HELM_GUIDE.read_text().partition("## Metrics and alerts")[2]
     (tmp_path / "values.yaml").write_text(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[0])
     objects = render(CLUSTER_CHART, f"--values={tmp_path}/values.yaml")
     assert "PodMonitor/db-couchdb" in objects

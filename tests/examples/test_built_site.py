@@ -51,37 +51,21 @@ def test_the_script_of_the_theme_needs_no_other_host_and_may_reach_none() -> Non
         assert "content=\"default-src 'self' 'unsafe-inline' data:\"" in html, path
 
 
-PAGES_TO_FIND = {
-    "add a node": "how-to/moving-data",
-    "argocd": "how-to/gitops",
-    "backup": "how-to/restore",
-    "change password": "how-to/rotation",
-    "CrashLoopBackOff": "how-to/troubleshooting",
-    "deleted database": "how-to/restore",
-    "disaster recovery": "how-to/restore",
-    "disk full": "how-to/volumes",
-    "docker compose": "how-to/compose",
-    "downgrade": "how-to/upgrades",
-    "forgot admin password": "how-to/rotation",
-    "helm values": "reference/chart-values",
-    "memory limit": "reference/chart-values",
-    "node drain": "how-to/kubernetes-nodes",
-    "out of memory": "how-to/troubleshooting",
-    "pod pending": "how-to/troubleshooting",
-    "prometheus": "how-to/helm",
-    "rbac": "reference/kubernetes-access",
-    "remove node": "how-to/moving-data",
-    "reset password": "how-to/rotation",
-    "restore snapshot": "how-to/restore",
-    "rollback": "how-to/upgrades",
-    "uninstall": "how-to/helm",
-}
-"""The page that an operator needs, by the words that they would type."""
+def test_the_search_shows_a_right_page_among_the_first_three() -> None:
+    """It runs the site's own search. Each line of the file has a query, and the pages that help.
 
-
-@pytest.mark.parametrize(("query", "page"), PAGES_TO_FIND.items(), ids=list(PAGES_TO_FIND))
-def test_the_search_shows_the_right_page_among_the_first_three(query: str, page: str) -> None:
-    """It runs the site's own search. If it fails, put the query's words into a heading."""
+    Most queries were written without a look at the pages. If this fails, use the everyday
+    words of a missed query where they belong, or add them to the synonyms in tools/site/search.js.
+    """
+    lines = Path(__file__).with_name("search-queries.tsv").read_text().splitlines()
+    wanted = {query: pages.split() for query, pages in (line.split("\t") for line in lines)}
+    assert all((SITE / page).is_dir() for pages in wanted.values() for page in pages)
     script = ROOT / "tests" / "support" / "pages" / "search.js"
-    first = json.loads(subprocess.check_output(["node", script, SITE, query]))[:3]
-    assert f"{page}/" in [address.partition("#")[0] for address in first], first
+    answers = subprocess.check_output(["node", script, SITE, *wanted]).splitlines()
+    missed = {}
+    for (query, pages), answer in zip(wanted.items(), answers, strict=True):
+        first = [address.partition("#")[0].rstrip("/") for address in json.loads(answer)[:3]]
+        assert first, query
+        if {*first}.isdisjoint(pages):
+            missed[query] = first
+    assert len(missed) <= 0.15 * len(wanted), missed

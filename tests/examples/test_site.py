@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.manifests.examples import ROOT
-from tools.site import mermaid
+from tools.site import scripts
 from tools.site.sources import copy_pages
 
 pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # only the extra ``dev`` has Zensical
@@ -129,4 +129,4 @@ def test_a_broken_page_fails_the_build(tmp_path: Path, page: str, message: str) 
 def test_a_package_of_mermaid_with_another_checksum_is_refused(tmp_path: Path) -> None:
     (tmp_path / "mermaid.tgz").write_text("changed")
     with pytest.raises(SystemExit, match="has the checksum"):
-        mermaid.unpack(tmp_path / "mermaid.tgz", tmp_path)
+        scripts.unpack(scripts.MERMAID, tmp_path / "mermaid.tgz")
