@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from couchdiscover_sandbox.release import chosen_homes
-from tests.benchmarks import charts, clusters, databases, file_copies, starts, startup, versions
+from tests.benchmarks import charts, clusters, databases, file_copies, starts, startup
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw
 from tests.support.running.many_databases import Work
@@ -28,11 +28,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--databases", type=int, default=300, help="databases for adopt [300]")
     parser.add_argument("--documents", type=int, default=50_000, help="documents to move [50000]")
     parser.add_argument("--size", type=int, help="databases in the long parts [as in the README]")
-    against_help = "checkout of another version, for the part versions and the long parts"
+    against_help = "checkout of another version, for the parts with very many databases"
     parser.add_argument("--against", type=Path, metavar="FOLDER", help=against_help)
     official_help = "folder of the official chart, for the part charts"
     parser.add_argument("--official", type=Path, metavar="FOLDER", help=official_help)
-    cache_help = "keep the volumes of the parts copy-files… in this folder, and reuse them"
+    cache_help = (
+        "keep the volumes of the parts copy-files and purges in this folder, and reuse them"
+    )
     parser.add_argument("--cache", type=Path, metavar="FOLDER", help=cache_help)
     parser.add_argument(
         "--only", action="append", metavar="PART", help="run only this part; repeatable"
@@ -63,14 +65,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         ]
         return clusters.planning(10 * options.databases) + real
 
-    def against() -> list[Row]:
-        if options.against is None:
-            return []
-        home, count = homes[-1], options.databases
-        moved = (count // 5, count * 2 // 3) if home else ()
-        other = options.against.resolve()
-        return versions.compare(other, home, runs, moved, count * 100 // 3)
-
     def size() -> list[Row]:
         with tempfile.TemporaryDirectory() as folder:
             return clusters.installed(Path(folder) / "venv")
@@ -86,13 +80,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "scale": lambda: clusters.scale(options.nodes),
         "adopt": adopt,
         "moving": moving,
-        "versions": against,
         "size": size,
     }
     usual = [*parts]
     turns = databases.Turns(runs, options.against and options.against.resolve())
     parts |= long_parts(turns, options.size, options.cache)
-    parts["charts"] = lambda: charts.compare(runs, turns.other, options.official)
+    parts["charts"] = lambda: charts.compare(runs, options.official)
     parts["copy-files-chart"] = lambda: file_copies.through_chart(runs, options.size or 100_000)
     if unknown := set(options.only or ()) - parts.keys():
         parser.error(f"unknown part {', '.join(sorted(unknown))}. Use one of {', '.join(parts)}.")
@@ -130,21 +123,15 @@ def long_parts(
         return databases.change_simulated(turns, size or 20_000, work)
 
     def nodes() -> file_copies.Nodes:
-        return file_copies.Nodes(turns, home(), cache)
+        return file_copies.Nodes(turns.runs, home(), cache)
 
     return {
         "copy-files": lambda: nodes().documents(size or 240_000),
-        "copy-files-off": lambda: nodes().without_option(size or 20_000),
-        "copy-files-attachments": lambda: nodes().attachments(size or 400),
         "purges": lambda: nodes().purges(size or 240_000),
         "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
         "checkpoints": lambda: databases.with_checkpoints(turns, size or 10_000),
-        "idle-hook": lambda: databases.idle_hook(turns, size or 10_000),
-        "many-real": lambda: databases.read_real(turns, size or 5000, home()),
-        "together": lambda: starts.together(turns, home()),
-        "restart": lambda: starts.restart(turns, home()),
-        "lost-volume": lambda: starts.lost_volume(turns, size or 3, home()),
         "refill": lambda: starts.refill(turns, size or 1500, home()),
+        "refill-indexes": lambda: starts.refill_indexes(turns, size or 30_000, home()),
         "catch-up": lambda: starts.catch_up(turns, size or 2000, home(), [starts.Outage()]),
         "catch-up-hard": lambda: starts.catch_up(turns, size or 2000, home(), starts.HARD_OUTAGES),
         "many-adopt": lambda: change(Work.ADOPT),
@@ -152,8 +139,7 @@ def long_parts(
         "many-rebalance": lambda: change(Work.REBALANCE),
         "scale-views": lambda: databases.scale_real(turns, size or 10, home()),
         "scale-large": lambda: databases.scale_large(turns, size or 300_000, home()),
-        "drain-indexes": lambda: databases.drain_real(turns, size or 600, home(), has_index=True),
-        "drain-small": lambda: databases.drain_real(turns, size or 60, home(), has_index=False),
+        "drain-indexes": lambda: databases.drain_real(turns, size or 600, home()),
     }
 
 

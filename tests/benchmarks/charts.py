@@ -21,12 +21,12 @@ from tests.support.waiting import wait_until
 
 POD, STATEFULSET = "db-couchdb-1", "statefulset/db-couchdb"
 
-OTHER, OFFICIAL = "the other version", "the official chart"
+OFFICIAL = "the official chart"
 
 
 @dataclass(frozen=True)
 class Chart:
-    """The folder of a version of couchdb-cluster, or of the official chart."""
+    """The folder of couchdb-cluster, or of the official chart."""
 
     title: str
     folder: Path
@@ -78,15 +78,13 @@ TASKS: dict[str, Callable[[Days], None]] = {
 }
 
 
-def compare(runs: int, other: Path | None, official: Path | None) -> list[Row]:
-    """Measures this version in turns with the checkout ``other``, and with the folder of the
-    ``official`` chart. Exits if there is no cluster."""
+def compare(runs: int, official: Path | None) -> list[Row]:
+    """Measures our chart in turns with the ``official`` one. Exits if there is no cluster."""
     require_cluster()
-    ours, rivals = Chart("this version", CLUSTER_CHART), []
-    if other:
-        rivals.append(Chart(OTHER, other / "charts" / CLUSTER_CHART.name))
-    if official:
-        rivals.append(Chart(OFFICIAL, official))
+    ours, rivals = (
+        Chart("our chart", CLUSTER_CHART),
+        [Chart(OFFICIAL, official)] if official else [],
+    )
     order, turns = deque([ours, *rivals]), []
     for _ in range(runs):
         turns.append({chart: _measure(chart) for chart in order})

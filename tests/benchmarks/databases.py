@@ -28,7 +28,6 @@ from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.testbed import Proceed
 from tests.benchmarks.measure import Row, row
-from tests.benchmarks.versions import create_empty
 from tests.support.running.many_checkpoints import measure_with_checkpoints, of_couchdb, of_pouchdb
 from tests.support.running.many_databases import HERE, Work, cluster_for, measure
 from tests.support.running.processes import MAX_SECONDS
@@ -140,53 +139,6 @@ def with_checkpoints(turns: Turns, devices: int) -> list[Row]:
     return rows
 
 
-@dataclass(frozen=True)
-class Hook:
-    """What the last hook has cost."""
-
-    usage: Usage
-    requests: int
-
-
-def idle_hook(turns: Turns, databases: int) -> list[Row]:
-    """Measures the last hook of an upgrade without a change. Only five nodes need the sizes."""
-    rows = []
-    for nodes in (3, 5):
-        with cluster_for(Work.JOB, databases, nodes=nodes) as sandbox:
-            measure(sandbox, ["run"])
-            results = turns.take(partial(_last_hook, sandbox))
-        group = f"an idle last hook, {nodes} nodes, {databases:,} simulated databases"
-        rows += results.rows(group, "processor time", lambda hook: hook.usage.cost.cpu, "s")
-        rows += results.rows(group, "requests", lambda hook: hook.requests, "")
-    return rows
-
-
-def _last_hook(sandbox: Sandbox, folder: Path) -> Hook:
-    asked = list[str]()
-
-    def count(pod: str, _: Request, proceed: Proceed) -> Response | Wire:
-        asked.append(pod)
-        return proceed()
-
-    sandbox.intercept = count
-    usage = measure(sandbox, ["scale", "--phase=after"], folder=folder)
-    return Hook(usage, len(asked))
-
-
-def read_real(turns: Turns, databases: int, home: Path) -> list[Row]:
-    """Measures how long ``run`` and ``check`` take on three real nodes."""
-    rows = []
-    with real_cluster(3, home) as sandbox:
-        create_empty(sandbox, databases)
-        time.sleep(CALM_SECONDS)
-        for work, title in TITLES.items():
-            results = turns.take(partial(_read, sandbox, work))
-            compare = partial(results.rows, f"{title}, {databases:,} real databases")
-            rows += compare("time", lambda usage: usage.cost.seconds, "s")
-            rows += compare("peak memory", lambda usage: usage.memory, "MiB")
-    return rows
-
-
 @contextmanager
 def real_cluster(
     nodes: int, home: Path, folder: Path = HERE, volumes: Mapping[str, Path] | None = None
@@ -293,11 +245,10 @@ class Drain:
     of_couchdb: float
 
 
-def drain_real(turns: Turns, databases: int, home: Path, *, has_index: bool) -> list[Row]:
-    """Measures ``drain`` of one of four real nodes. Each database has five documents."""
-    results = turns.take(partial(_drain, databases, home, has_index))
-    kind = "with an index each" if has_index else "without an index"
-    compare = partial(results.rows, f"`drain`, {databases:,} real databases {kind}")
+def drain_real(turns: Turns, databases: int, home: Path) -> list[Row]:
+    """Measures ``drain`` of one of four real nodes. Each database is small, and has an index."""
+    results = turns.take(partial(_drain, databases, home))
+    compare = partial(results.rows, f"`drain`, {databases:,} real databases with an index each")
     return [
         *compare("time", lambda r: r.usage.cost.seconds, "s"),
         *compare("processor time", lambda r: r.usage.cost.cpu, "s"),
@@ -319,10 +270,10 @@ def _slow_slowdown(drain: Drain) -> float:
     return drain.during.slow / drain.before.slow
 
 
-def _drain(databases: int, home: Path, has_index: bool, folder: Path) -> Drain:
+def _drain(databases: int, home: Path, folder: Path) -> Drain:
     with real_cluster(4, home, folder) as sandbox, log_file() as log:
         with ThreadPoolExecutor(4) as threads:
-            list(threads.map(partial(_create, sandbox, has_index), range(databases)))
+            list(threads.map(partial(_create, sandbox), range(databases)))
         wait_until(lambda: not ask(sandbox, sandbox.pods[0], "/_active_tasks"))
         time.sleep(CALM_SECONDS)
         with _reading(sandbox, databases) as before:
@@ -466,12 +417,11 @@ def processor_seconds_of(sandbox: Sandbox) -> float:
     return sum(processor_seconds(node.pid) for node in nodes if node.pid)
 
 
-def _create(sandbox: Sandbox, has_index: bool, number: int) -> None:
+def _create(sandbox: Sandbox, number: int) -> None:
     pod = sandbox.pods[number % len(sandbox.pods)]
     documents = [{"_id": f"d{count}", "n": count} for count in range(5)]
     ask(sandbox, pod, f"/db{number}?q=2", "PUT")
-    body = {"docs": [*documents, INDEX] if has_index else documents}
-    ask(sandbox, pod, f"/db{number}/_bulk_docs", "POST", body)
+    ask(sandbox, pod, f"/db{number}/_bulk_docs", "POST", {"docs": [*documents, INDEX]})
 
 
 @contextmanager

@@ -4,7 +4,6 @@ That is the first phase of a move. The later phases mostly wait, so each run is 
 data takes minutes to write and to index, so it is built once, and each run starts from that state.
 """
 
-import base64
 import os
 import shutil
 import subprocess
@@ -24,7 +23,7 @@ import yaml
 
 from couchdiscover_sandbox.real import RealNode
 from tests.benchmarks.charts import new_namespace, require_cluster
-from tests.benchmarks.databases import Turns, real_cluster
+from tests.benchmarks.databases import real_cluster
 from tests.benchmarks.measure import COUCHDISCOVER, Row, row
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, render
@@ -50,7 +49,8 @@ BEGIN, END = "Phase 1 of", "Phase 2 of"
 """The lines of the log between which we measure."""
 
 TIME = "until the new copies are filled and indexed"
-OTHER, MANUAL = "the other version", "the manual, with `cp`"
+PLAIN, MANUAL = "without the option", "the manual, with `cp`"
+NO_PURGES = "without purges"
 
 
 @dataclass(frozen=True)
@@ -59,35 +59,24 @@ class Data:
 
     size: int
     designs: Sequence[Any] = ()
-    attachment_bytes: int = 0
-    """The size of an attachment that each document has."""
     has_purges: bool = False
 
     @property
     def title(self) -> str:
-        kind = "attachments" if self.attachment_bytes else "documents"
-        return f"{self.size} {kind}, {len(self.designs)} indexes" + ", purges" * self.has_purges
+        return f"{self.size} documents, {len(self.designs)} indexes" + ", purges" * self.has_purges
 
     def create(self, ask: Ask, pods: Sequence[str]) -> None:
         """Writes and indexes the database, and waits until the nodes are idle."""
         began = time.monotonic()
         ask(pods[0], f"/{DATABASE}?q=4", "PUT")
-        documents = map(self._document, range(self.size))
-        at_once = 5 if self.attachment_bytes else 4000
-        large_database.store(ask, pods[0], DATABASE, documents, at_once)
+        documents = map(large_database.document, range(self.size))
+        large_database.store(ask, pods[0], DATABASE, documents, 4000)
         if self.has_purges:  # enough for each range to get one
             missing = {f"gone-{number}": [f"1-{'0' * 32}"] for number in range(20)}
             ask(pods[0], f"/{DATABASE}/_purge", "POST", missing)
         large_database.build_indexes(ask, pods[0], DATABASE, self.designs)
         wait_until_calm(ask, pods)
         sys.stderr.write(f"  created {self.title}: {time.monotonic() - began:.0f} s\n")
-
-    def _document(self, number: int) -> dict[str, Any]:
-        document = large_database.document(number)
-        if self.attachment_bytes:
-            data = base64.b64encode(os.urandom(self.attachment_bytes)).decode()
-            document["_attachments"] = {"file": {"content_type": "image/jpeg", "data": data}}
-        return document
 
 
 @dataclass(frozen=True)
@@ -101,6 +90,9 @@ class Fill:
     """The peak memory of couchdiscover, in MiB."""
     seeds: int = 0
     """How many files couchdiscover has copied."""
+
+
+Move = Callable[[Sandbox], Fill]
 
 
 def _in_turns(cases: Mapping[str, Callable[[], Fill]], runs: int) -> dict[str, list[Fill]]:
@@ -139,60 +131,47 @@ def _rows(
 class Nodes:
     """Measures on real nodes, where a local process stands in for ``pods/exec``."""
 
-    turns: Turns
+    runs: int
     home: Path
     cache: Path | None
     """A folder that keeps the volumes for the next time."""
 
     def documents(self, size: int) -> list[Row]:
-        """Compares ``--copy-files`` with the other version, and with CouchDB's manual."""
-        data = Data(size, [VIEW, MANGO_INDEX])
-        if not (results := self._measure(data, ["--copy-files"], seeds=True)):
+        """Compares ``--copy-files`` with a move without it, and with CouchDB's manual."""
+        data, seeding = Data(size, [VIEW, MANGO_INDEX]), "`--copy-files`"
+        cases: dict[str, tuple[Data, Move]] = {
+            seeding: (data, partial(_rebalance, True)),
+            PLAIN: (data, partial(_rebalance, False)),
+            MANUAL: (data, _follow_manual),
+        }
+        if not (results := self._measure(cases)):
             return []
-        group, goals = f"`--copy-files`, {data.title}", {OTHER: 0.1}
-        memory = [fill.memory for fill in results["this version"]]
+        group, goals = f"{seeding}, {data.title}", {PLAIN: 0.1}
         return [
             *_rows(group, TIME, results, lambda fill: fill.seconds, goals),
             *_rows(group, "CouchDB's processor time", results, lambda f: f.couchdb_seconds, goals),
-            row(group, "peak memory", memory, "MiB", at_most=80),
+            row(
+                group, "peak memory", [fill.memory for fill in results[seeding]], "MiB", at_most=80
+            ),
         ]
-
-    def without_option(self, size: int) -> list[Row]:
-        """Shows that a move without ``--copy-files`` has not become slower."""
-        return self._not_slower("without `--copy-files`", Data(size), [])
-
-    def attachments(self, size: int) -> list[Row]:
-        """Shows that ``--copy-files`` does not slow down the files that it leaves to CouchDB."""
-        data = Data(size, attachment_bytes=1_000_000)
-        return self._not_slower("`--copy-files`", data, ["--copy-files"])
 
     def purges(self, size: int) -> list[Row]:
         """Shows what it costs to compare all revisions of the ranges that have had purges."""
-        data = Data(size, has_purges=True)
-        if not (results := self._measure(data, [], seeds=False)):
-            return []
-        return _rows(data.title, TIME, results, lambda fill: fill.seconds, {})
+        data, move = Data(size, has_purges=True), partial(_rebalance, False)
+        results = self._measure({"with purges": (data, move), NO_PURGES: (Data(size), move)})
+        return _rows(data.title, TIME, results, lambda fill: fill.seconds, {}) if results else []
 
-    def _not_slower(self, title: str, data: Data, options: Sequence[str]) -> list[Row]:
-        """The data has no index, because a wait of 65 s for the indexer would hide a difference."""
-        if not (results := self._measure(data, options, seeds=False)):
-            return []
-        return _rows(f"{title}, {data.title}", TIME, results, lambda f: f.seconds, {OTHER: 1.0})
-
-    def _measure(self, data: Data, options: Sequence[str], *, seeds: bool) -> dict[str, list[Fill]]:
+    def _measure(self, cases: Mapping[str, tuple[Data, Move]]) -> dict[str, list[Fill]]:
         """Without turns, it only fills the cache."""
         with tempfile.TemporaryDirectory() as temporary:
-            name = data.title.replace(",", "").replace(" ", "-")
-            volumes = (self.cache or Path(temporary)) / name
-            if not volumes.exists():
-                self._build(data, volumes)
-            start = partial(self._on_copies, volumes)
-            cases = {"this version": partial(start, partial(_rebalance, HERE, options, seeds))}
-            if self.turns.other:
-                cases[OTHER] = partial(start, partial(_rebalance, self.turns.other, [], False))
-            if seeds:
-                cases[MANUAL] = partial(start, _follow_manual)
-            return _in_turns(cases, self.turns.runs) if self.turns.runs else {}
+            starts = dict[str, Callable[[], Fill]]()
+            for name, (data, move) in cases.items():
+                folder = data.title.replace(",", "").replace(" ", "-")
+                volumes = (self.cache or Path(temporary)) / folder
+                if not volumes.exists():
+                    self._build(data, volumes)
+                starts[name] = partial(self._on_copies, volumes, move)
+            return _in_turns(starts, self.runs) if self.runs else {}
 
     def _build(self, data: Data, volumes: Path) -> None:
         """Saves the volumes of three nodes with the data, and of a fourth one that has joined."""
@@ -208,7 +187,7 @@ class Nodes:
                 shutil.copytree(node.data, unfinished / pod)
         unfinished.rename(volumes)
 
-    def _on_copies(self, volumes: Path, move: Callable[[Sandbox], Fill]) -> Fill:
+    def _on_copies(self, volumes: Path, move: Move) -> Fill:
         by_pod = {path.name: path for path in volumes.iterdir()}
         with real_cluster(4, self.home, volumes=by_pod) as sandbox:
             os.sync()  # or the move would wait for the disk to take the copied volumes
@@ -234,22 +213,21 @@ def _couchdb_seconds(sandbox: Sandbox) -> float:
 
 
 @contextmanager
-def _running(sandbox: Sandbox, folder: Path, *words: str) -> Iterator["subprocess.Popen[str]"]:
-    variables = {**os.environ, **sandbox.environment(), "PYTHONPATH": str(folder)}
+def _running(sandbox: Sandbox, *words: str) -> Iterator["subprocess.Popen[str]"]:
+    variables = {**os.environ, **sandbox.environment(), "PYTHONPATH": str(HERE)}
     streams: Any = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE, "text": True}
-    with subprocess.Popen(
-        [*COUCHDISCOVER, *words], cwd=folder, env=variables, **streams
-    ) as process:
+    with subprocess.Popen([*COUCHDISCOVER, *words], cwd=HERE, env=variables, **streams) as process:
         try:
             yield process
         finally:
             process.kill()
 
 
-def _rebalance(folder: Path, options: Sequence[str], seeds: bool, sandbox: Sandbox) -> Fill:
-    """Runs the version in ``folder``. Raises RuntimeError if it fails, or seeds unlike expected."""
+def _rebalance(seeds: bool, sandbox: Sandbox) -> Fill:
+    """Raises RuntimeError if the move fails, or seeds unlike expected."""
+    options = ["--copy-files"] if seeds else []
     log, readings = "", list[tuple[float, float]]()
-    with _running(sandbox, folder, "rebalance", "--timeout=30m", *options) as process:
+    with _running(sandbox, "rebalance", "--timeout=30m", *options) as process:
         for line in process.stderr or ():
             log += line
             if (END if readings else BEGIN) in line:

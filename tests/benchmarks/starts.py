@@ -5,24 +5,18 @@ turns with CouchDB alone, whose time ends when it has brought all documents.
 """
 
 import random
-import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from hashlib import pbkdf2_hmac
 from pathlib import Path
-from typing import IO
-
-import requests
 
 from couchdiscover.couch.reader import CATCH_UP_RECORD
-from couchdiscover.couch.sessions import expiring_session
-from couchdiscover_sandbox.couchdb.config import Sections
 from tests.benchmarks.databases import (
     HERE,
+    Result,
     Results,
     Turns,
     log_file,
@@ -30,10 +24,11 @@ from tests.benchmarks.databases import (
     processor_seconds_of,
     real_cluster,
 )
+from tests.benchmarks.file_copies import DATABASE, Data
 from tests.benchmarks.measure import Row
 from tests.support.running.many_databases import measure
-from tests.support.running.usage import Cost
-from tests.support.setups.nodes import ask, put
+from tests.support.setups.large_database import MANGO_INDEX, VIEW, pending_changes
+from tests.support.setups.nodes import ask, count_documents, put
 from tests.support.setups.refills import (
     clone_databases,
     create_viewed,
@@ -83,144 +78,6 @@ class Outage:
 HARD_OUTAGES = (Outage(has_writer=True), Outage(backlog=20_000), Outage(share=0.005))
 
 
-@dataclass(frozen=True)
-class Forming:
-    """The seconds until the last pod's ``run`` has exited, and the nodes' slow password hashes."""
-
-    seconds: float
-    hashes: int
-
-
-def together(turns: Turns, home: Path) -> list[Row]:
-    """Three new pods form a cluster, with CouchDB's default number of iterations."""
-    results = turns.take(partial(_form, home))
-    compare = partial(results.rows, "all pods form a cluster, default iterations")
-    return [
-        *compare("time until the last exit", lambda forming: forming.seconds, "s"),
-        *compare("CouchDB's hashes since its start", lambda forming: forming.hashes, ""),
-    ]
-
-
-def _form(home: Path, folder: Path) -> Forming:
-    with Sandbox(3, real=home, password="benchmark") as sandbox, ThreadPoolExecutor(3) as pool:
-        began = time.monotonic()
-        list(pool.map(lambda pod: measure(sandbox, ["run"], pod=pod, folder=folder), sandbox.pods))
-        seconds = time.monotonic() - began
-        config = ask(sandbox, "couchdb-0", "/_node/_local/_config")  # it remembers the password
-        return Forming(seconds, _count_hashes(sandbox, config))
-
-
-def _count_hashes(sandbox: Sandbox, config: Sections) -> int:
-    """Returns the slow hashes that all nodes have computed since their start (0 before 3.4).
-
-    A login would add to the count, so we query couchdb-0 with a session signed with its ``config``.
-    """
-    session = expiring_session(config, sandbox.deployment.user, time.time(), 60)
-    hashes = 0
-    for node in sandbox.nodes.values():
-        answer = _get(
-            sandbox, "couchdb-0", f"/_node/{node.name}/_stats/couchdb?flush=true", session
-        )
-        answer.raise_for_status()
-        hashes += answer.json().get("password_hashing_slow", {}).get("value", 0)
-    return hashes
-
-
-def _get(sandbox: Sandbox, pod: str, path: str, session: str = "") -> requests.Response:
-    """Sends a request without the password, so that the node neither hashes nor caches it."""
-    host, port = sandbox.address(pod)
-    headers = {"Cookie": f"AuthSession={session}"}
-    return requests.get(f"http://{host}:{port}{path}", headers=headers, proxies={"no_proxy": host})
-
-
-def restart(turns: Turns, home: Path) -> list[Row]:
-    """A pod restarts, and has missed nothing. Unlike in the other parts, password hashes have
-    CouchDB's default number of iterations."""
-    with Sandbox(3, real=home, password="benchmark") as sandbox:
-        measure(sandbox, ["run"])
-        _restart(sandbox, HERE)  # uncounted: a peer hashes the password only for its first login
-        results = turns.take(partial(_restart, sandbox))
-    compare = partial(results.rows, "`run` in a restarted pod, default iterations")
-    return [
-        *compare("time until exit code 0", lambda cost: cost.seconds, "s"),
-        *compare("processor time", lambda cost: cost.cpu, "s"),
-    ]
-
-
-def _restart(sandbox: Sandbox, folder: Path) -> Cost:
-    sandbox.replace(POD)
-    return measure(sandbox, ["run"], pod=POD, folder=folder).cost
-
-
-@dataclass(frozen=True)
-class LostVolume:
-    """What it costs to take the empty copies of a lost volume out of service and refill them."""
-
-    until_maintenance: float
-    """Seconds from the start of ``run`` until the node was in maintenance mode."""
-    hashes: int
-    """The slow password hashes that all nodes computed."""
-    cpu: float
-    """Processor seconds of ``run`` and the nodes, until ``run`` exited."""
-
-
-def lost_volume(turns: Turns, databases: int, home: Path) -> list[Row]:
-    """Measures for how long a pod with a lost volume serves empty copies after ``run`` has started.
-
-    Most of this time is spent on password hashes, so they have CouchDB's default iterations.
-    """
-    with Sandbox(3, real=home, password="benchmark") as sandbox:
-        measure(sandbox, ["run"])
-        for number in range(databases):
-            ask(sandbox, "couchdb-0", f"/db{number}", "PUT")
-            ask(sandbox, "couchdb-0", f"/db{number}/_bulk_docs", "POST", {"docs": [{}] * DOCUMENTS})
-        results = turns.take(partial(_lose_volume, sandbox))
-    compare = partial(results.rows, "`run` in a pod with a lost volume, default iterations")
-    return [
-        *compare(
-            "time until the maintenance mode begins", lambda lost: lost.until_maintenance, "s"
-        ),
-        *compare("CouchDB's hashes", lambda lost: lost.hashes, ""),
-        *compare("processor time of `run` and the nodes", lambda lost: lost.cpu, "s"),
-    ]
-
-
-def _lose_volume(sandbox: Sandbox, folder: Path) -> LostVolume:
-    config = _replace_the_salt(sandbox)
-    sandbox.replace(POD, data=False)
-    # The empty copies start to do harm once the node has rejoined and knows the databases.
-    wait_until(lambda: _get(sandbox, POD, "/db0").status_code != 404, 120)
-    hashes = _count_hashes(sandbox, config)
-    cpu, began = processor_seconds_of(sandbox), time.monotonic()
-    with log_file() as log, _meanwhile(partial(_maintenance_begins, log)) as begins:
-        cost = measure(sandbox, ["run"], pod=POD, folder=folder, log=log).cost
-    cpu = processor_seconds_of(sandbox) - cpu + cost.cpu
-    hashes = _count_hashes(sandbox, config) - hashes
-    return LostVolume(begins.result() - began, hashes, cpu)
-
-
-def _replace_the_salt(sandbox: Sandbox) -> Sections:
-    """Gives all nodes a new hash of the same password, and returns the resulting configuration.
-
-    This empties their cache of verified passwords, as ten minutes without a login would.
-    """
-    config: Sections = ask(sandbox, "couchdb-0", "/_node/_local/_config")
-    user, salt = sandbox.deployment.user, secrets.token_hex(16)
-    scheme, _, rest = config["admins"][user].rpartition("-")
-    algorithm, rounds = scheme.partition(":")[2] or "sha1", int(rest.split(",")[2])
-    key = pbkdf2_hmac(algorithm, sandbox.deployment.password.encode(), salt.encode(), rounds)
-    config["admins"][user] = f"{scheme}-{key.hex()},{salt},{rounds}"
-    for pod in sandbox.pods:
-        put(sandbox, pod, f"/_node/_local/_config/admins/{user}", config["admins"][user])
-    return config
-
-
-def _maintenance_begins(log: IO[str]) -> float:
-    """Returns when ``run`` logs that step. The log's own timestamps have only whole seconds."""
-    wait_until(lambda: "Started the maintenance mode" in Path(log.name).read_text(), 120)
-    return time.monotonic()
-
-
 def refill(turns: Turns, databases: int, home: Path) -> list[Row]:
     """A pod has lost its volume, while a client reads views through the other pods."""
     with real_cluster(3, home) as sandbox:
@@ -232,7 +89,43 @@ def refill(turns: Turns, databases: int, home: Path) -> list[Row]:
     return [*_rows(results, title), *wrong]
 
 
-def _take(turns: Turns, start: Callable[[Path | None], Start]) -> Results[Start]:
+@dataclass(frozen=True)
+class Indexed:
+    """The seconds until a refilled pod is Ready, and the changes that are not indexed by then."""
+
+    seconds: float
+    pending: int
+
+
+def refill_indexes(turns: Turns, documents: int, home: Path) -> list[Row]:
+    """A pod has lost its copies of one database with a view and a Mango index."""
+    data = Data(documents, [VIEW, MANGO_INDEX])
+    with real_cluster(3, home) as sandbox:
+        data.create(partial(ask, sandbox), sandbox.pods)
+        results = _take(turns, partial(_refill_indexes, sandbox))
+    compare = partial(results.rows, f"`run` in a pod with a lost volume, {data.title}")
+    return [
+        *compare(
+            "time until the indexes are built, and the pod is Ready", lambda r: r.seconds, "s"
+        ),
+        *compare("changes that are not indexed", lambda indexed: indexed.pending, "", limit=0),
+    ]
+
+
+def _refill_indexes(sandbox: Sandbox, folder: Path | None) -> Indexed:
+    _wait_until_idle(sandbox)
+    counts = count_documents(sandbox, DATABASE)
+    sandbox.replace(POD, data=False)
+    began = time.monotonic()
+    pending = partial(pending_changes, partial(ask, sandbox, "couchdb-0"), [DATABASE])
+    if folder is None:
+        wait_until(lambda: count_documents(sandbox, DATABASE) == counts and not pending(), 900, 1)
+    else:
+        measure(sandbox, ["run"], pod=POD, folder=folder)
+    return Indexed(time.monotonic() - began, pending())
+
+
+def _take(turns: Turns, start: Callable[[Path | None], Result]) -> Results[Result]:
     pairs = [(start(HERE), start(turns.other)) for _ in range(turns.runs)]
     results = Results([own for own, _ in pairs], [other for _, other in pairs])
     return results if turns.other else replace(results, against="CouchDB alone")

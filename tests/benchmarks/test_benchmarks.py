@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.benchmarks import clusters, measure, versions
+from tests.benchmarks import clusters, measure
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.clusters import count
 from tests.benchmarks.plot import draw
@@ -55,15 +55,6 @@ def test_each_benchmark_prints_its_rows_and_writes_them_as_json(
     for row in rows:
         assert row["what"] in output
         assert all(value >= 0 for value in row["runs"])
-
-
-def test_two_versions_are_compared(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(measure, "UNCOUNTED", 0)
-    rows = versions.compare(versions.HERE, None, 1, (), 20)
-    assert [row.group for row in rows[::2]] == [
-        f"`{command}`, 20 databases" for command in ("run", "check", "rebalance --dry-run")
-    ]
-    assert all(0.2 < (row.ratio or 0) < 5 for row in rows), "the versions are equal"
 
 
 def test_an_unknown_part_is_rejected_by_name(capsys: pytest.CaptureFixture[str]) -> None:

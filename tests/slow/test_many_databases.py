@@ -6,21 +6,42 @@ read while the command runs.
 
 import threading
 from collections import Counter
+from functools import partial
 
 import pytest
 import requests
 
-from tests.benchmarks.versions import create_empty
 from tests.support.checks.guard import DRAWS, random_for
 from tests.support.running.runs import form_cluster, start
-from tests.support.setups.nodes import Make, put, send_request
+from tests.support.setups.nodes import Make, ask, put, send_request
 from tests.support.setups.sandbox import Sandbox
+from tests.support.waiting import wait_until
 
 DATABASES = 200 * DRAWS
 OPEN = DATABASES // 4
 """The highest number of open databases: 500, CouchDB's default, for 2,000 databases."""
 SECONDS = 1500 * DRAWS
 """The limit for one command. A move takes longer with each database."""
+
+
+def create_empty(sandbox: Sandbox, databases: int) -> None:
+    """Creates many databases by their shard maps. This takes a fourth of the time."""
+    ask(sandbox, sandbox.pods[0], "/first?q=2", "PUT")
+    path = "/_node/_local/_dbs"
+    first = ask(sandbox, sandbox.pods[0], f"{path}/first")
+    content = {key: value for key, value in first.items() if key not in ("_id", "_rev")}
+    names = [f"many{number}" for number in range(databases - 1)]
+    for at in range(0, len(names), 500):
+        documents = [{**content, "_id": name} for name in names[at : at + 500]]
+        ask(sandbox, sandbox.pods[0], f"{path}/_bulk_docs", "POST", {"docs": documents})
+        if sandbox.is_real:  # CouchDB creates the files
+            count = 6 * (at + len(documents))  # two ranges with three copies
+            wait_until(partial(_has_files, sandbox, count), 300)
+
+
+def _has_files(sandbox: Sandbox, count: int) -> bool:
+    files = [ask(sandbox, pod, "/_node/_local/_all_dbs") for pod in sandbox.pods]
+    return sum(map(len, files)) >= count
 
 
 class Readers:

@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import pushed_seq
 from couchdiscover.commands.move import phases, seeding
-from couchdiscover.commands.move.apply import copies, file_copy, finish, seeds
+from couchdiscover.commands.move.apply import copies, file_copy, finish, maps, seeds
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.couch.shards import Copy, FileInfo
 from couchdiscover.kube import shell
+from tests.support.setups.large_database import pending_changes
 
 PROGRAM: Any = seeds
 """The module, without the types that forbid replacing its functions."""
@@ -56,6 +57,20 @@ def audit_checkpoints() -> None:
         write(context, sender, receiver, seq)
 
     PROGRAM._write = audited
+
+
+def audit_indexes() -> None:
+    """Crashes if a copy of an idle database enters the shard map before it is indexed."""
+    edit_maps = maps.edit_maps
+
+    def audited(context: MoveContext, databases: Any, *rest: Any) -> None:
+        edit_maps(context, databases, *rest)
+        context.clock.sleep(0.3)  # until the node uses the new shard maps
+        own = [name for name in databases if not name.startswith("_")]
+        pending = pending_changes(lambda path: context.first_writer._read(path, dict), own)
+        assert not pending, f"{pending} changes are not indexed"
+
+    setattr(copies, "edit_maps", audited)  # noqa: B010
 
 
 def add_a_view_late() -> None:

@@ -77,3 +77,12 @@ def wait_until_calm(ask: Ask, pods: Sequence[str]) -> None:
 def seeded_pods(log: str, database: str) -> list[str]:
     """Returns the target pod of each of the database's files that a log reports as seeded."""
     return re.findall(rf"Copied the files of shards/\S+/{database}\.\d+ \(.*?\) to ([\w-]+)\.", log)
+
+
+def pending_changes(read: Callable[[str], Any], databases: Iterable[str]) -> int:
+    """Returns how many changes the indexes of all mapped copies lack. It starts no build."""
+    return sum(
+        read(f"/{database}/{row['id']}/_info")["view_index"]["updates_pending"]["total"]
+        for database in databases
+        for row in read(f"/{database}/_design_docs")["rows"]
+    )
