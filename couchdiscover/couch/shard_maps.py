@@ -21,6 +21,7 @@ from functools import cached_property
 from itertools import repeat
 
 from msgspec import Struct
+from msgspec.structs import replace
 from pyroaring import BitMap
 
 from couchdiscover.couch.catalog import CATALOG
@@ -118,16 +119,13 @@ class ShardMaps(Mapping[str, ShardMap]):
 
     def _group_index(self, shard_map: ShardMap) -> int:
         """Returns the index of the group with this map's layout, creating the group if needed."""
-        by_range, conflicting, moving = shard_map.by_range, shard_map.conflicting, shard_map.moving
-        has_duplicates = shard_map.has_duplicates
+        moving = shard_map.moving
         moves = None if moving is None else tuple(moving.items())
-        # A new field of `ShardMap` must be added to this key, to the layout below, and to `_map`.
-        key = (*by_range.items(), conflicting, has_duplicates, moves)
+        # A new field of `ShardMap` must be added to this key, unless it is stored by database.
+        key = (*shard_map.by_range.items(), shard_map.conflicting, shard_map.has_duplicates, moves)
         index = self._group_indexes.setdefault(key, len(self._groups))
         if index == len(self._groups):  # the layout is new
-            layout = ShardMap(
-                "", by_range, conflicting, moving=moving, has_duplicates=has_duplicates
-            )
+            layout = replace(shard_map, database="", suffix="", revision="")
             self._groups.append(MapGroup(layout, BitMap()))
         return index
 
@@ -139,15 +137,9 @@ class ShardMaps(Mapping[str, ShardMap]):
 
     def _map(self, number: int) -> ShardMap:
         layout = self._groups[self._group_of[number]].layout
-        return ShardMap(
-            CATALOG.name(number),
-            layout.by_range,
-            layout.conflicting,
-            CATALOG.suffix(number),
-            CATALOG.revision(self._revision_of[number]),
-            layout.moving,
-            layout.has_duplicates,
-        )
+        name, suffix = CATALOG.name(number), CATALOG.suffix(number)
+        revision = CATALOG.revision(self._revision_of[number])
+        return replace(layout, database=name, suffix=suffix, revision=revision)
 
     def __getitem__(self, database: str) -> ShardMap:
         number = self._number(database)

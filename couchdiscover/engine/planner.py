@@ -40,12 +40,12 @@ class Planner(ABC, Generic[OwnStep]):
     def __init__(self, session: Session) -> None:
         self.session = session
 
-    @abstractmethod
     def announce(self, nodes: str, statefulset: str) -> str:
         """Returns the log's first line.
 
         The arguments are phrases, such as "3 nodes" and "StatefulSet default/couchdb".
         """
+        return f"Checking {nodes} of {statefulset}."
 
     def describe_pods(self, topology: Topology) -> str:
         """Returns the log's second line, which is logged before any node is queried, or ""."""

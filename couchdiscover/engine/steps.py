@@ -153,6 +153,12 @@ class Step(Struct, frozen=True):
         return memory
 
 
+class WorkStep(Step, frozen=True):
+    """A step whose success restarts the timeout."""
+
+    completes_work = True
+
+
 class SetupStep(Step, frozen=True):
     """A step of ``run``, which ``check`` can also report as missing."""
 

@@ -76,6 +76,12 @@ class Metadata(Object):
     owner_references: list[Owner] = []
 
 
+class Named(Object):
+    """An object with metadata."""
+
+    metadata: Metadata = Metadata()
+
+
 class Reference(Object):
     """A reference to another object, to one of its keys, or to a field of the pod."""
 
@@ -163,17 +169,15 @@ class PodSpec(Object):
         return [*self.containers, *sidecars]
 
 
-class Template(Object):
+class Template(Named):
     """A pod template."""
 
-    metadata: Metadata = Metadata()
     spec: PodSpec = PodSpec()
 
 
-class ClaimTemplate(Object):
+class ClaimTemplate(Named):
     """A volumeClaimTemplate."""
 
-    metadata: Metadata = Metadata()
     spec: Json = {}
 
 
@@ -197,10 +201,9 @@ class Endpoint(Object):
     node_name: str = ""
 
 
-class EndpointSlice(Object):
+class EndpointSlice(Named):
     """Endpoints of a Service that have the same ports."""
 
-    metadata: Metadata = Metadata()
     endpoints: list[Endpoint] = []
     ports: list[Port] = []
 
@@ -240,17 +243,14 @@ class DataKind(StrEnum):
     CONFIG_MAP = "ConfigMap"
 
 
-class Data(Object):
+class Data(Named):
     """A Secret or a ConfigMap."""
 
-    metadata: Metadata = Metadata()
     data: dict[str, str] = {}
 
 
-class Job(Object):
+class Job(Named):
     """A Job."""
-
-    metadata: Metadata = Metadata()
 
 
 class ServiceSpec(Object):
@@ -283,10 +283,9 @@ class PvcStatus(Object):
     capacity: dict[str, str] = {}
 
 
-class Pvc(Object):
+class Pvc(Named):
     """A PersistentVolumeClaim."""
 
-    metadata: Metadata = Metadata()
     spec: PvcSpec = PvcSpec()
     status: PvcStatus = PvcStatus()
 
@@ -321,10 +320,9 @@ class AutoscalerSpec(Object):
     scale_target_ref: Reference = Reference()
 
 
-class Autoscaler(Object):
+class Autoscaler(Named):
     """A HorizontalPodAutoscaler."""
 
-    metadata: Metadata = Metadata()
     spec: AutoscalerSpec = AutoscalerSpec()
 
 

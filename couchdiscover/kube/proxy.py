@@ -7,11 +7,11 @@ So we implement kubectl's rules, as documented for Go's golang.org/x/net/http/ht
 
 import re
 from collections.abc import Mapping
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import ip_network
 from urllib.parse import urlsplit
 
 from couchdiscover.errors import InvalidConfig
-from couchdiscover.net.address import Address
+from couchdiscover.net.address import Address, ip_of
 from couchdiscover.net.http import Proxy
 
 _HOST_AND_PORT = re.compile(r"(?P<host>[^:]+|\[.+\]):(?P<port>[0-9]+)")
@@ -63,7 +63,7 @@ def _parse(text: str, source: str) -> Proxy:
 
 def _is_exempt(server: Address, no_proxy: str) -> bool:
     """Whether the server is on this machine, or NO_PROXY lists it."""
-    ip = _ip(server.host)
+    ip = ip_of(server.host)
     if server.host == "localhost" or (ip is not None and ip.is_loopback):
         return True
     return any(_matches(server, entry.strip()) for entry in no_proxy.lower().split(","))
@@ -77,7 +77,7 @@ def _matches(server: Address, entry: str) -> bool:
         if int(match["port"]) != server.port:
             return False
         entry = match["host"].strip("[]")
-    if (ip := _ip(server.host)) is not None:
+    if (ip := ip_of(server.host)) is not None:
         try:
             return ip in ip_network(entry, strict=False)
         except ValueError:  # a domain
@@ -85,10 +85,3 @@ def _matches(server: Address, entry: str) -> bool:
     if entry.startswith((".", "*.")):  # only subdomains
         return server.host.endswith(entry.removeprefix("*"))
     return bool(entry) and f".{server.host}".endswith(f".{entry}")
-
-
-def _ip(host: str) -> IPv4Address | IPv6Address | None:
-    try:
-        return ip_address(host)
-    except ValueError:
-        return None

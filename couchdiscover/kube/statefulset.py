@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube import images
-from couchdiscover.kube.objects import Container, Metadata, Object, Spec, Status
+from couchdiscover.kube.objects import Container, Named, Object, Spec, Status
 from couchdiscover.kube.topology import Volume
 
 COUCHDB_PORT = 5984
@@ -39,10 +39,9 @@ OWN_LABEL = "couchdiscover/statefulset"
 and Kubernetes copies it to the PVCs. Other modules recognize the chart's objects by it."""
 
 
-class StatefulSet(Object):
+class StatefulSet(Named):
     """A StatefulSet as read from the Kubernetes API, with the facts that follow from it."""
 
-    metadata: Metadata = Metadata()
     spec: Spec = Spec()
     status: Status = Status()
 

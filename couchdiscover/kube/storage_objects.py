@@ -3,7 +3,7 @@
 import re
 
 from couchdiscover.kube import images
-from couchdiscover.kube.objects import Json, Metadata, Object, PodSpec, Reference
+from couchdiscover.kube.objects import Json, Named, Object, PodSpec, Reference
 
 
 def bytes_of(quantity: str) -> float:
@@ -34,10 +34,9 @@ class VolumeSpec(Object):
     """The PVC that has or had the volume. Without a UID, it reserves the volume for that name."""
 
 
-class PersistentVolume(Object):
+class PersistentVolume(Named):
     """A PersistentVolume, which our messages simply call a volume."""
 
-    metadata: Metadata = Metadata()
     spec: VolumeSpec = VolumeSpec()
     status: VolumeStatus = VolumeStatus()
 
@@ -55,10 +54,9 @@ class SnapshotStatus(Object):
     """The smallest size of a volume that it fits into. Some drivers report none, or "0"."""
 
 
-class Snapshot(Object):
+class Snapshot(Named):
     """A VolumeSnapshot."""
 
-    metadata: Metadata = Metadata()
     status: SnapshotStatus = SnapshotStatus()
 
 
@@ -78,10 +76,9 @@ class PodStatus(Object):
     init_container_statuses: list[ContainerStatus] = []
 
 
-class PodObject(Object):
+class PodObject(Named):
     """A pod."""
 
-    metadata: Metadata = Metadata()
     spec: PodSpec = PodSpec()
     status: PodStatus = PodStatus()
 

@@ -1,5 +1,7 @@
 """What is needed to connect to a CouchDB node: its address, a route to it, and credentials."""
 
+from ipaddress import IPv4Address, IPv6Address, ip_address
+
 from msgspec import Struct
 
 from couchdiscover.output.redaction import Confidential
@@ -14,6 +16,14 @@ class Address(Struct, frozen=True):
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.port}"
+
+
+def ip_of(host: str) -> IPv4Address | IPv6Address | None:
+    """Returns a host as an IP address, or None if it is a name."""
+    try:
+        return ip_address(host)
+    except ValueError:
+        return None
 
 
 class Route:

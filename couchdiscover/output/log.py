@@ -19,6 +19,7 @@ import sys
 import time
 from collections.abc import Callable
 from enum import Enum, auto
+from threading import RLock
 
 from couchdiscover.output.redaction import Redactor
 from couchdiscover.output.terminal import wrap
@@ -40,6 +41,8 @@ class Style(Enum):
 class Output(logging.Handler):
     """The log handler, which masks secrets and, except in the full style, holds back
     introductions."""
+
+    lock: RLock
 
     def __init__(self, redactor: Redactor, style: Style, *, as_json: bool) -> None:
         super().__init__()
@@ -85,13 +88,10 @@ class Output(logging.Handler):
 
     def stop_holding(self) -> None:
         """Writes the lines that were held back. Any thread may call it."""
-        self.acquire()
-        try:
+        with self.lock:
             held, self._held, self._is_holding = self._held, [], False
             for record in held:
                 self._write_record(record)
-        finally:
-            self.release()
 
 
 def introduce(text: str) -> None:
@@ -156,12 +156,9 @@ def conclude(level: int, text: str) -> None:
     All later lines are dropped, because a thread that is still running could otherwise add some.
     """
     for output in _outputs():
-        output.acquire()  # otherwise another thread could log between these two statements
-        try:
+        with output.lock:  # otherwise another thread could log between these two statements
             LOGGER.log(level, text)
             output.write = lambda _: None
-        finally:
-            output.release()
 
 
 def set_up(level: str, redactor: Redactor, style: Style = Style.FULL, *, as_json: bool) -> Output:

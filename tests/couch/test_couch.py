@@ -137,7 +137,7 @@ def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox: Make) ->
     connection.open_session()
     for _ in range(13):
         time.sleep(1)
-        session: Any = connection.send(wire.Request("GET", wire.SESSION)).content
+        session: Any = connection.send(wire.Request("GET", wire.SESSION))
     assert session["info"]["authenticated"] == "cookie"
 
 

@@ -15,29 +15,28 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Memory
 from couchdiscover.commands.run.steps import RunStep
-from couchdiscover.engine.steps import Step, Verb
+from couchdiscover.engine.steps import Verb, WorkStep
 
 
-class UpdateShardMaps(Step, frozen=True):
+class _DatabaseStep(WorkStep, frozen=True):
+    """A step for a batch of databases."""
+
+    subject_fields = ("databases",)
+    databases: tuple[str, ...]
+
+
+class UpdateShardMaps(_DatabaseStep, frozen=True):
     """Rewrites the shard maps of these databases to list the nodes that store the files."""
 
     key = "update_shard_maps"
     words = Verb.UPDATE, "{0.databases:shard map}", "they must name the nodes that have the files"
-    subject_fields = ("databases",)
-    completes_work = True
-
-    databases: tuple[str, ...]
 
 
-class EqualizeCopies(Step, frozen=True):
+class EqualizeCopies(_DatabaseStep, frozen=True):
     """Has CouchDB replicate documents and purges between all copies of these databases."""
 
     key = "sync_shards"
     words = Verb.START, "making the copies of {0.databases:database} equal", "they could differ"
-    subject_fields = ("databases",)
-    completes_work = True
-
-    databases: tuple[str, ...]
 
     def remember(self, memory: Memory) -> Memory:
         # Records that replication was requested when the count of *stalls* (periods in which no
@@ -47,7 +46,7 @@ class EqualizeCopies(Step, frozen=True):
         return replace(memory, stalls_at_request=0)
 
 
-class StartReplications(Step, frozen=True):
+class StartReplications(_DatabaseStep, frozen=True):
     """Starts the replications in replicator databases that have just become readable.
 
     CouchDB does not start them by itself, because the databases were unavailable when the nodes
@@ -56,10 +55,6 @@ class StartReplications(Step, frozen=True):
 
     key = "start_replications"
     words = Verb.START, "the replications in {0.databases:names}"
-    subject_fields = ("databases",)
-    completes_work = True
-
-    databases: tuple[str, ...]
 
 
 AdoptStep = UpdateShardMaps | StartReplications | EqualizeCopies | RunStep

@@ -39,7 +39,6 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.lock import RENEWAL_CHECK_SECONDS, Lock
 from couchdiscover.engine.session import Session
 from couchdiscover.errors import Incomplete, NotReadyYet
-from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.readers import Readers
 
 LEASE_SECONDS = 20
@@ -272,7 +271,7 @@ class Lease(Lock):
         readers = self._session.readers(observation)
         if self._pool is None or self._pool.access.credentials != readers.pool.access.credentials:
             # A deadline of 0 is special: it never shortens a request.
-            self._pool = readers.pool.with_deadline(Deadline(0, self._clock))
+            self._pool = readers.pool.with_deadline(0)
         reader = Readers(observation, self._pool).of_pod(pod)
         reader.join_session(readers.of_pod(pod))  # CouchDB's login cookie, not our `Session`
         return NodeWriter(reader)

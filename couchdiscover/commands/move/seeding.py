@@ -2,7 +2,7 @@
 
 Internal replication costs CouchDB about a millisecond for each document, whatever its size, while
 ``pods/exec`` carries 10 to 50 MB/s. So copying files pays for many small documents, but not for
-attachments (tests/benchmarks/README.md).
+attachments.
 """
 
 from collections.abc import Sequence

@@ -18,7 +18,6 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import chain
-from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -53,13 +52,6 @@ class Forecast(Struct, frozen=True):
     """The nodes that leave the cluster. All of their copies disappear, whether moved or not."""
 
 
-class _Load(NamedTuple):
-    """The shard copies of one pod. What is unknown is None."""
-
-    copies: int | None = None
-    size: int | None = None
-
-
 def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
     """Returns what the moves change on each pod, and what they cost."""
     restarts_by_round = _restarts_by_round(observation, forecast)
@@ -84,13 +76,14 @@ def _plan_pods(observation: Observation, forecast: Forecast) -> list[PodPlan]:
     new_pods = [*forecast.joining.values()]
     plans = []
     for pod in [*observation.topology.pod_names, *new_pods]:
-        now = after = _Load()  # without a node name, the shard maps say nothing about a pod
-        if (name := name_by_pod.get(pod)) and observation.nodes:
-            files = {*observation.mapped_on(name)}
-            now = _load(files, forecast.sizes)
-            after = _load((files - lost[name]) | gained[name], forecast.sizes)
         change = "added" if pod in new_pods else None
-        plans.append(PodPlan(pod, now.copies, after.copies, now.size, after.size, change))
+        if (name := name_by_pod.get(pod)) and observation.nodes:
+            now = {*observation.mapped_on(name)}
+            after = (now - lost[name]) | gained[name]
+            sizes = _total_size(now, forecast.sizes), _total_size(after, forecast.sizes)
+            plans.append(PodPlan(pod, len(now), len(after), *sizes, change))
+        else:  # without a node name, the shard maps say nothing about a pod
+            plans.append(PodPlan(pod, None, None, None, None, change))
     return plans
 
 
@@ -120,10 +113,6 @@ def _databases_losing_copies(observation: Observation, forecast: Forecast) -> se
     _, lost = _changed_files(observation, forecast)
     files = chain(*lost.values(), *map(observation.mapped_on, forecast.removed))
     return {file.database for file in files}
-
-
-def _load(files: Collection[ShardFile], sizes: Sizes) -> _Load:
-    return _Load(len(files), _total_size(files, sizes))
 
 
 def _total_size(files: Collection[ShardFile], sizes: Sizes) -> int | None:

@@ -10,6 +10,7 @@ Read ``plan.py`` first, which decides what is left to do. The other files are:
 * ``readiness.py`` and ``blocking.py``: whether a pod may become Ready.
 * ``empty_nodes.py``: how long a node on a new volume is kept from clients.
 * ``command.py``: the entry point, which hands these parts to the loop in ``engine/``.
+* ``introduction.py`` and ``own_node.py``: the log's first lines, and a pod's last requests.
 * ``creation_lock.py``: keeps two runs from creating databases at the same time.
 * ``repair/``: completes the shard copies of a node that was down or has lost its volume.
 """

@@ -8,7 +8,7 @@ commands that it combines: ``run``, ``drain`` and ``rebalance``.
 from msgspec import Struct
 
 from couchdiscover.commands.move.steps import MoveStep
-from couchdiscover.engine.steps import Step, Verb
+from couchdiscover.engine.steps import Verb, WorkStep
 from couchdiscover.kube.statefulset import StatefulSet
 
 
@@ -41,7 +41,7 @@ class Change(Struct, frozen=True):
         return [f"{self.statefulset}-{ordinal}" for ordinal in self.ordinals]
 
 
-class SetReplicas(Step, frozen=True):
+class SetReplicas(WorkStep, frozen=True):
     """Scales the StatefulSet. ``pod`` is the first pod that is added or removed."""
 
     # The step's name in the JSON output.
@@ -53,8 +53,6 @@ class SetReplicas(Step, frozen=True):
     )
     # The JSON output lists these pods as what the step concerns.
     subject_fields = ("change.pods",)
-    # Success restarts the timeout.
-    completes_work = True
 
     change: Change
 

@@ -161,11 +161,8 @@ class _Operator:
     def _read_once(self) -> Inventory:
         storage, name = self.storage, self._target.statefulset
         # The pods come before the PVCs, so that a new pod is never taken to use an old PVC.
-        statefulset, pods, pvcs = (
-            storage.statefulsets.get(name),
-            storage.pods.all(),
-            storage.pvcs.all(),
-        )
+        statefulset = storage.statefulsets.get(name)
+        pods, pvcs = storage.pods.all(), storage.pvcs.all()
         try:
             volumes, sees_volumes = storage.volumes.all(), True
             # Some platforms let everybody read the volumes, but not change them.

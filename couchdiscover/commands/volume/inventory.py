@@ -179,10 +179,8 @@ class Inventory(Struct, frozen=True):
         Kubernetes does not record that. But a pod is Pending until its initContainers have ended,
         and the PVC's first pod is as old as the PVC.
         """
-        pod, created = (
-            self.pods.get(self.pod_of(pvc.metadata.name)),
-            pvc.metadata.creation_timestamp,
-        )
+        pod = self.pods.get(self.pod_of(pvc.metadata.name))
+        created = pvc.metadata.creation_timestamp
         started = (pod and pod.metadata.creation_timestamp) or self.now
         is_first_pod = created is not None and started <= created + POD_AFTER_PVC
         return is_first_pod and (pod is None or pod.status.phase == "Pending")

@@ -166,11 +166,11 @@ def test_a_restore_with_a_corrected_index_template_keeps_the_indexes(make_sandbo
 
 def test_a_replace_with_a_corrected_index_template_takes_the_indexes(make_sandbox: Make) -> None:
     storage = with_storage(make_sandbox, templates=("data", "views"))
-    old = storage.get("PersistentVolumeClaim", f"views-{PODS[1]}")["metadata"]["uid"]
+    old = storage.volume_of(PODS[1], "views")
     with stopped_after(KeepVolume):
         volume(storage, "replace", PODS[1], "--index-template", "none").expect(3)
     volume(storage, "replace", PODS[1], "--index-template", "views").expect(0)
-    assert storage.get("PersistentVolumeClaim", f"views-{PODS[1]}")["metadata"]["uid"] != old
+    assert storage.volume_of(PODS[1], "views") != old
 
 
 def test_the_undo_of_a_restore_includes_what_a_stopped_one_has_taken(make_sandbox: Make) -> None:

@@ -22,7 +22,6 @@ from couchdiscover.commands.run.repair.apply.maintenance import begin_maintenanc
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
-from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.readers import Readers
 
 
@@ -66,7 +65,7 @@ def resume_traffic(context: MoveContext, name: str) -> None:
     """
     # A deadline of 0 is special: it forbids waiting, but gives each request its full time. The new
     # pool does not confirm the lease.
-    pool = context.readers.pool.with_deadline(Deadline(0, context.clock))
+    pool = context.readers.pool.with_deadline(0)
     reader = Readers(context.observation, pool).of_node(name)
     reader.join_session(context.readers.of_node(name))
     end_maintenance(NodeWriter(reader), MaintenanceOwner.DRAIN)

@@ -23,6 +23,8 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime
 from functools import partial
 
+from msgspec import Struct, field
+
 from couchdiscover.cluster.copy_states import Reading, checkpoint_name, replicated_seq, term_hash
 from couchdiscover.commands.move import seeding
 from couchdiscover.commands.move.apply.context import PORTION_PAUSE, MoveContext
@@ -168,24 +170,19 @@ def _delete(context: MoveContext, copy: Copy, name: str) -> None:
     context.writer(copy.node).delete_local_document(f"{path_of(copy.file)}/{name}")
 
 
-class _Seeder:
+class _Seeder(Struct):
     """Copies the files of one transfer, in as many attempts as keep getting further."""
 
-    def __init__(
-        self,
-        context: MoveContext,
-        transfer: Transfer,
-        before: FileInfo,
-        shares: dict[Transfer, float],
-    ) -> None:
-        self._context, self._transfer, self._before = context, transfer, before
-        self._shares = shares
-        """The progress of all of the fill's transfers, in which we update ours."""
-        self._furthest = 0
-        """The most bytes that any attempt has staged."""
-        self._uuid = secrets.token_hex(16)
-        self._is_ours = False
-        """Whether we have begun to rename the files, so that a file on the target is our own."""
+    _context: MoveContext
+    _transfer: Transfer
+    _before: FileInfo
+    _shares: dict[Transfer, float]
+    """The progress of all of the fill's transfers, in which we update ours."""
+    _furthest: int = 0
+    """The most bytes that any attempt has staged."""
+    _uuid: str = field(default_factory=lambda: secrets.token_hex(16))
+    _is_ours: bool = False
+    """Whether we have begun to rename the files, so that a file on the target is our own."""
 
     def copy(self) -> FileInfo:
         """Returns the new file as CouchDB has first opened it. Raises CannotCopy or ShellFailure.

@@ -20,7 +20,6 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.diagnose.problems import sentence
 from couchdiscover.engine.session import Session
 from couchdiscover.errors import Incomplete, TimedOut
-from couchdiscover.net.deadline import Deadline
 from couchdiscover.observe.readers import Readers
 from couchdiscover.output.listing import join_names
 
@@ -89,7 +88,7 @@ def naming_full_disks(
         if observation is None or not is_suspect(observation):
             return ""
         # The command may have used up --timeout, so each request gets its normal time again.
-        pool = session.observer.pool.with_deadline(Deadline(0, session.runtime.clock))
+        pool = session.observer.pool.with_deadline(0)
         full = _find_full(Readers(observation, pool), dict.fromkeys(observation.available_names))
         pods = {observation.pod_by_name[error.node]: error.code for error in full}
         return sentence(DISKS_FULL, pods) if pods else ""
