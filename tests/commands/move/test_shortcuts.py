@@ -153,8 +153,8 @@ def fail_designs_after_fill(sandbox: Sandbox, times: int) -> None:
 def test_without_design_documents_a_move_waits_for_the_indexer(make_sandbox: Make) -> None:
     sandbox = with_new_node(make_sandbox)
     put(sandbox, "couchdb-0", "/orders/_design/app", VIEW)
-    # Two attempts to shorten the wait each list the design documents of both databases.
-    fail_designs_after_fill(sandbox, times=4)
+    # The attempt to shorten the wait lists the design documents of both databases.
+    fail_designs_after_fill(sandbox, times=2)
     ended = run(sandbox, "rebalance")
     assert_first_try_succeeded(ended)
     assert ended.err.count("waiting for indexes: ") > 5

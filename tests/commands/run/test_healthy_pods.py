@@ -8,7 +8,7 @@ import itertools
 
 import pytest
 
-from couchdiscover.commands.run import command
+from couchdiscover.commands.run import command, own_node
 from couchdiscover.engine.verdicts import Confirm, Done, Wait
 from couchdiscover.observe.copies import comparison
 from couchdiscover_sandbox.http import Request, Wire
@@ -163,7 +163,8 @@ def test_each_timeout_goes_through_may_start(
         return Done("It was asked.") if timed_out else endless
 
     sandbox = form_cluster(make_sandbox(1))
-    monkeypatch.setattr(command, "decide_readiness", decide_readiness)
+    for module in (command, own_node):
+        monkeypatch.setattr(module, "decide_readiness", decide_readiness)
     ended = run(sandbox, f"--timeout={timeout}", pod="couchdb-0")
     ended.expect(0, last_line="It was asked.")
 
