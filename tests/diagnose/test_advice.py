@@ -98,7 +98,7 @@ def test_moving_a_file_is_advised_only_if_it_is_corrupt_and_has_a_good_copy(
     ended = run(sandbox, "check")
     assert ended.reason == "copies_unreadable"
     assert f".couch: error: {error})" in ended.last_line
-    assert ("move the file" in ended.last_line) is may_move
+    assert ("treat a file as damaged" in ended.last_line) is may_move
     assert ("leave the file where it is" in ended.last_line) is not may_move
 
 

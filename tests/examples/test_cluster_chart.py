@@ -87,6 +87,9 @@ def test_nothing_deletes_a_pvc() -> None:
     assert "app.kubernetes.io/instance" not in spec["selector"]["matchLabels"]
 
 
+DEFAULT_CONFIG = {"fabric": {"serialize_worker_startup": "false"}}
+
+
 def test_the_config(tmp_path: Path) -> None:
     """Helm reads numbers in a file as floats, and would print 5e+07."""
     config: dict[str, object] = {
@@ -101,6 +104,7 @@ def test_the_config(tmp_path: Path) -> None:
         "chttpd": {"require_valid_user": "true", "require_valid_user_except_for_up": "true"},
         "couchdb": {"max_document_size": "50000000"},
         "log": {},
+        **DEFAULT_CONFIG,
     }
 
 
@@ -116,7 +120,7 @@ def test_keys_that_helm_reads_as_booleans(tmp_path: Path, section: str, key: str
 
     values.write_text(f'config:\n  "{section}":\n    "{key}": 2\n')
     config_map = render(CLUSTER_CHART, f"--values={values}")["ConfigMap/db-couchdb"]
-    assert parse_ini(config_map["data"]["chart.ini"]) == {section: {key: "2"}}
+    assert parse_ini(config_map["data"]["chart.ini"]) == {section: {key: "2"}, **DEFAULT_CONFIG}
 
 
 def test_an_existing_secret() -> None:

@@ -415,7 +415,10 @@ def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
 def test_clients_purge_and_update_between_two_runs(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_fill_marker: bool
 ) -> None:
-    """Without the fill marker, the file could be an old copy with documents of its own."""
+    """The file has no holds, so the purge makes it start over.
+
+    Without the fill marker, it could be an old copy with documents of its own.
+    """
     database = with_index_wait(make_sandbox, monkeypatch)
     kill_when(database.sandbox, is_waiting(database), *DRAIN)
     assert is_marked(database)
@@ -425,8 +428,8 @@ def test_clients_purge_and_update_between_two_runs(
     database.send("POST", "_purge", {"d2": [database.revision("d2")]})
     ended = run(database.sandbox, *DRAIN)
     assert ended.code == (0 if has_fill_marker else 6)
-    purged = [[*one.request.json()] for one in ended.requests if one.path.endswith("/_purge")]
-    assert purged == ([["d1"]] if has_fill_marker else [])  # a client could create d2 again
+    # A client could create d2 again, so we must not repeat its purge.
+    assert not [one for one in ended.requests if one.path.endswith("/_purge")]
     assert [database.send("GET", name)["error"] for name in ("d1", "d2")] == ["not_found"] * 2
     assert not is_marked(database)
 

@@ -4,6 +4,7 @@ Some requests only save time, such as those with which couchdiscover copies a ti
 one fails, the move must take the ordinary way, unless the failure means that it has to stop.
 """
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -161,11 +162,12 @@ def test_without_design_documents_a_move_waits_for_the_indexer(make_sandbox: Mak
 
 
 @pytest.mark.slow
-def test_a_later_round_does_without_its_design_documents(make_sandbox: Make) -> None:
+def test_a_fill_is_repeated_if_the_design_documents_are_unknown(make_sandbox: Make) -> None:
+    """A later round is filled first, so the listing before the first round's fill fails."""
     sandbox = form_cluster(make_sandbox(5))
     database = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[3:]})
     put(sandbox, "couchdb-0", f"/{database}/_design/app", VIEW)
     fail_designs_after_fill(sandbox, times=1)
     ended = run(sandbox, "drain", "--replicas=3")
-    assert_first_try_succeeded(ended)
-    assert "of the test" in ended.err
+    ended.expect(0)
+    assert re.search("Failed to copy .* of the test", ended.err)

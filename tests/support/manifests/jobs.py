@@ -45,10 +45,14 @@ def _prepare(sandbox: Sandbox, objects: Objects, name: str) -> tuple[Any, dict[s
 
 
 def play(sandbox: Sandbox, objects: Objects, name: str) -> Result:
-    """Runs the command of a Job, a CronJob or a pod, and asserts that the API denied no request."""
+    """Runs the command of a Job, a CronJob or a pod, and asserts that the API denied no request.
+
+    Only the PVCs may be denied, because `check` looks at them if it happens to be allowed to.
+    """
     container, variables = _prepare(sandbox, objects, name)
     ended = run(sandbox, *container["args"], COUCHDISCOVER_STATEFULSET="", **variables)
-    assert not [request for request in sandbox.api.requests if request.status in (401, 403)]
+    denied = [request for request in sandbox.api.requests if request.status in (401, 403)]
+    assert not [each for each in denied if not each.path.endswith("/persistentvolumeclaims")]
     return ended
 
 
