@@ -15,6 +15,7 @@ last document, and the builds of that pass have ended.** We know of such a pass 
 * We see a build that began after the copy was complete. Unless the indexer could have skipped an
   index, that build also tells us about the others.
 * A countdown of ``INDEXER_DELAY`` has run out, which restarts whenever the indexer could skip one.
+  If a copy has more indexes than there are channels, the countdown covers several passes.
 
 For example, a copy is complete at second 10, while the indexer is ignoring it. At second 62 we see
 its view being built, but miss the short build of its Mango index. When the view's build ends at
@@ -102,7 +103,7 @@ class IndexWait:
 
     def start_countdown(self, now: float) -> None:
         """Notes that all copies are complete."""
-        self._all_filled_at, self._ends_at = now, now + INDEXER_DELAY
+        self._all_filled_at, self._ends_at = now, now + self._delay(self.unbuilt)
 
     def note_pass(self, copy: Copy, now: float) -> None:
         """Notes that the indexer has made a pass over a complete copy with only a few changes."""
@@ -148,7 +149,7 @@ class IndexWait:
         if build.covers_all:
             self._begun.add(_index_of(build.task))
         if build.covers_all and self.views is not None:
-            if all(_Index(copy, name) in self._begun for name in self.views[copy.file.database]):
+            if not self._unseen_indexes(copy):
                 self._passes[copy] = now
             elif is_whole_pass and copy not in self.queryable:
                 self._passes.setdefault(copy, now + BUILD_START_SECONDS)
@@ -159,7 +160,7 @@ class IndexWait:
         build.task = task
         could_cause_skips = not build.covers_all or (is_big(task) and not has_room)
         if could_cause_skips and self._failures[_index_of(task)] < MAX_FAILURES:
-            self._extend(build.advanced_at + INDEXER_DELAY)
+            self._extend(build.advanced_at + self._delay([copy_of(task)]))
 
     def _note_end(self, build: _Build, now: float) -> None:
         index = _index_of(build.task)
@@ -173,7 +174,19 @@ class IndexWait:
         self._begun.discard(index)
         self._passes.pop(index.copy, None)
         if self._failures[index] < MAX_FAILURES:
-            self._extend(now + INDEXER_DELAY)
+            self._extend(now + self._delay([index.copy]))
+
+    def _delay(self, copies: Iterable[Copy]) -> float:
+        """Returns the time for as many passes as it takes to give each index of a copy a channel.
+
+        We cannot rely on seeing that channels are scarce, because a pass starts its builds at once,
+        and they can all end between two lists.
+        """
+        unseen = (len(self._unseen_indexes(copy)) for copy in copies if self.views is not None)
+        return INDEXER_DELAY * max(1, math.ceil(max(unseen, default=0) / BIG_CHANNELS))
+
+    def _unseen_indexes(self, copy: Copy) -> set[_Index]:
+        return {_Index(copy, name) for name in (self.views or {})[copy.file.database]} - self._begun
 
     def _extend(self, end: float) -> None:
         self._ends_at = max(self._ends_at, end)
@@ -214,7 +227,8 @@ class IndexWait:
         indexed |= Counter({_index_of(task): task.changes_done for task in tasks})  # the maximum
         if left := sum(max(0, task.total_changes - task.changes_done) for task in tasks):
             return Progress(Work.BUILDING, left, left + indexed.total(), "changes")
-        return Progress(Work.INDEXING, self.seconds_left(now), int(INDEXER_DELAY), SECONDS)
+        seconds = self.seconds_left(now)
+        return Progress(Work.INDEXING, seconds, int(max(seconds, INDEXER_DELAY)), SECONDS)
 
 
 def could_end(build: ActiveTask, seconds: float) -> bool:

@@ -11,6 +11,7 @@ from couchdiscover.cluster.copy_states import pushed_seq
 from couchdiscover.commands.move import phases, seeding
 from couchdiscover.commands.move.apply import copies, file_copy, finish, maps, seeds
 from couchdiscover.commands.move.apply.context import MoveContext
+from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Copy, FileInfo
 from couchdiscover.kube import shell
 from tests.support.setups.large_database import pending_changes
@@ -67,7 +68,10 @@ def audit_indexes() -> None:
         edit_maps(context, databases, *rest)
         context.clock.sleep(0.3)  # until the node uses the new shard maps
         own = [name for name in databases if not name.startswith("_")]
-        pending = pending_changes(lambda path: context.first_writer._read(path, dict), own)
+        try:
+            pending = pending_changes(lambda path: context.first_writer._read(path, dict), own)
+        except CouchFailure as failure:  # the command would go on, and pass without an audit
+            raise AssertionError(f"the audit failed: {failure}") from failure
         assert not pending, f"{pending} changes are not indexed"
 
     setattr(copies, "edit_maps", audited)  # noqa: B010

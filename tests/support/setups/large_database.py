@@ -81,8 +81,31 @@ def seeded_pods(log: str, database: str) -> list[str]:
 
 def pending_changes(read: Callable[[str], Any], databases: Iterable[str]) -> int:
     """Returns how many changes the indexes of all mapped copies lack. It starts no build."""
+    pending = 0
+    for database in databases:
+        behind = [
+            read(f"/{database}/{row['id']}/_info")["view_index"]["updates_pending"]["total"]
+            for row in read(f"/{database}/_design_docs")["rows"]
+        ]
+        empty = _empty_sequence_numbers(read, database) if any(behind) else 0
+        pending += sum(max(0, each - empty) for each in behind)
+    return pending
+
+
+def _empty_sequence_numbers(read: Callable[[str], Any], database: str) -> int:
+    """Returns how far the mapped copies' ``update_seq`` are ahead of their last documents.
+
+    Writing a setting such as ``_security`` raises that number. CouchDB reports this as a pending
+    update, although no index lacks anything.
+    """
+    shard_map = read(f"/_node/_local/_dbs/{database}")
+    suffix = bytes(shard_map["shard_suffix"]).decode()
+    files = [
+        f"/_node/{node}/shards%2F{range_}%2F{database}{suffix}"
+        for node in read("/_membership")["cluster_nodes"]  # a move's map also has placeholders
+        for range_ in shard_map["by_node"].get(node, ())
+    ]
     return sum(
-        read(f"/{database}/{row['id']}/_info")["view_index"]["updates_pending"]["total"]
-        for database in databases
-        for row in read(f"/{database}/_design_docs")["rows"]
+        read(file)["update_seq"] - read(f"{file}/_changes?descending=true&limit=1")["last_seq"]
+        for file in files
     )
