@@ -51,6 +51,11 @@ def pods_with_holds(sandbox: Sandbox) -> set[str]:
     }
 
 
+def replicate(sandbox: Sandbox) -> None:
+    ask(sandbox, FIRST, "/orders/_sync_shards", "POST")
+    sandbox.network.skip(60)
+
+
 def lists_new_copy(request: Request) -> bool:
     maps = json.loads(request.body)["docs"] if request.path.endswith("/_dbs/_bulk_docs") else ()
     return any(each["_id"] == "orders" and NEW in str(each.get(MOVES_KEY)) for each in maps)
@@ -82,6 +87,28 @@ def test_a_document_that_only_one_copy_has_kept_returns_to_all(
     assert held == [{FIRST, SECOND, NEW}]
     assert [len(file.live) for file in files_of(sandbox).values()] == [9, 9, 9]
     assert not pods_with_holds(sandbox)
+
+
+def test_a_purge_that_the_new_copy_has_repeated_is_no_sign_of_a_restore(make_sandbox: Make) -> None:
+    """The old copies then have one purge fewer, and one document more, as after a snapshot."""
+    sandbox, is_listed = before_a_third_copy(make_sandbox), list[bool]()
+
+    def die_after_the_edit(_pod: str, request: Request) -> Wire | None:
+        if is_listed:
+            return Wire(reset=True)
+        is_listed.extend([True] * lists_new_copy(request))
+        return None
+
+    intercept(sandbox, die_after_the_edit)
+    run(sandbox, "rebalance", "--timeout=200s").expect(4)
+    sandbox.intercept = None
+    replicate(sandbox)
+    new = files_of(sandbox)[NEW]
+    new._forget("d5")
+    new.purges.append(new.purges[-1]._replace(seq=2))
+    replicate(sandbox)
+    run(sandbox, "rebalance", "--timeout=200s").expect(0)
+    assert [len(file.live) for file in files_of(sandbox).values()] == [9, 9, 9]
 
 
 @pytest.mark.parametrize("purges", [0, 1])
