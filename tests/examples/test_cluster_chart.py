@@ -346,6 +346,7 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("config.couchdb.uuid=", "openssl rand"),
         ("config.couchdb.database_dir=/tmp", "the PVC is mounted"),
         ("config.chttpd.bind_address=127.0.0.1", "no other pod"),
+        ("config.chttpd.bind_address=any,ipv6=true", "only IPv4"),
         ("couchdbVersion=new", "couchdbVersion"),
         ("config.couchdb.database_dir=./data/../a", "the PVC is mounted"),
         ("storage.subPath=../a", "subPath"),
