@@ -306,7 +306,7 @@ FOR = option(
 WAIT = option("wait", "Retry until the check passes or times out", envvar=None)
 WRITE_TEST = option(
     "write_test",
-    "Also write a document through each node, read it through another, and delete it",
+    "Also write, read and delete a document through each node, and name full disks",
     envvar=None,
 )
 REPLICATIONS = option(

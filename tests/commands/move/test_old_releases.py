@@ -1,4 +1,4 @@
-"""The workarounds that a move needs on older releases of CouchDB.
+"""The workarounds that a move needs on older releases of CouchDB, and its warning on newer ones.
 
 Before 3.5.1, CouchDB endlessly retries a failed internal replication to a placeholder, a made-up
 node name in a shard map (``REDIRECTS``). Before 3.4, users' replications also do not follow a
@@ -169,3 +169,15 @@ def test_a_member_that_replication_does_not_reach_gets_the_shard_maps_directly(
     assert len(first["by_node"]) == 5
     assert "_conflicts" not in first
     assert all(other == first for other in others)
+
+
+@pytest.mark.parametrize("command", ["rebalance", "scale --replicas=5"])
+def test_a_move_on_an_untested_release_goes_on_and_warns_once(
+    make_sandbox: Make, command: str
+) -> None:
+    sandbox = form_cluster(make_sandbox(3, version="3.6.0"))
+    put(sandbox, "couchdb-0", "/orders?q=4")
+    sandbox.scale(4)
+    moved = run(form_cluster(sandbox), *command.split()).expect(0)
+    assert any(step["step"] == "copy_shards" for step in moved.json["steps"])
+    assert moved.err.count("This release of CouchDB is untested") == 1
