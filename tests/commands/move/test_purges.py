@@ -111,6 +111,67 @@ def test_a_purge_that_the_new_copy_has_repeated_is_no_sign_of_a_restore(make_san
     assert [len(file.live) for file in files_of(sandbox).values()] == [9, 9, 9]
 
 
+@pytest.mark.parametrize("command", ["rebalance", "drain --cancel"])
+def test_a_purge_that_was_repeated_during_a_fill_is_reported_and_repaired(
+    make_sandbox: Make, command: str
+) -> None:
+    sandbox = before_a_third_copy(make_sandbox)
+    intercept(sandbox, lambda _, request: ERROR if lists_new_copy(request) else None)
+    run(sandbox, "rebalance", "--timeout=30s").expect(4)
+    sandbox.intercept = None
+    replicate(sandbox)
+    for pod in (SECOND, NEW):
+        file = files_of(sandbox)[pod]
+        file._forget("d5")
+        file.purges.append(file.purges[-1]._replace(seq=2))
+    replicate(sandbox)
+    run(sandbox, "check").expect(3, "replace no volume", reason="moves_unfinished")
+
+    run(sandbox, *command.split()).expect(0)
+    assert {ask(sandbox, *copy)["doc_count"] for copy in paths_by_pod(sandbox, "orders")} == {9}
+    assert bool(pods_with_holds(sandbox)) is ("cancel" in command), "a fill could still be running"
+    run(sandbox, "check", "--all-copies").expect(0)
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["one failure", "killed"])
+def test_holds_do_not_outlast_a_failure_to_delete_them(make_sandbox: Make, is_killed: bool) -> None:
+    sandbox, failed = before_a_third_copy(make_sandbox), list[Request]()
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+
+    def fail(_pod: str, request: Request) -> Response | None:
+        is_release = request.method == "DELETE" and "-couchdiscover" in request.path
+        if is_release and (is_killed or not failed):
+            failed.append(request)
+            return ERROR
+        return None
+
+    intercept(sandbox, fail)
+    drain = "drain", f"--pod={SECOND}"
+    if is_killed:
+        run(sandbox, *drain).expect(4)
+        sandbox.intercept = None
+    run(sandbox, *drain).expect(0)
+    assert failed
+    assert not pods_with_holds(sandbox)
+
+
+def test_a_purge_during_the_comparison_is_no_gap(make_sandbox: Make) -> None:
+    """Otherwise CouchDB would have to start from the beginning after each purge."""
+    sandbox, is_comparing = before_a_third_copy(make_sandbox), False
+    names = ["d5"]
+
+    def purge_after_the_page(_pod: str, request: Request) -> None:
+        nonlocal is_comparing
+        is_comparing |= request.method == "DELETE" and "purge-mem3" in request.path
+        if is_comparing and names and request.path.endswith("/_revs_diff"):
+            purge(sandbox, names.pop())
+
+    intercept(sandbox, purge_after_the_page)
+    requests = run(sandbox, "rebalance").expect(0).requests
+    assert not names
+    assert not [each for each in requests if each.method == "DELETE" and "shard-sync" in each.path]
+
+
 @pytest.mark.parametrize("purges", [0, 1])
 def test_a_forgotten_purge_still_counts(make_sandbox: Make, purges: int) -> None:
     sandbox = before_a_third_copy(make_sandbox, purges)
@@ -157,6 +218,14 @@ def test_a_move_warns_of_more_purges_than_are_remembered(
     sandbox = before_a_third_copy(make_sandbox, purges)
     put(sandbox, FIRST, "/orders/_purged_infos_limit", 2)
     assert ("#rebuild-views-after-purges" in run(sandbox, "rebalance").expect(0).err) is warns
+
+
+def test_a_drain_that_only_drops_a_copy_warns_too(make_sandbox: Make) -> None:
+    sandbox = before_a_third_copy(make_sandbox, purges=3)
+    run(sandbox, "rebalance").expect(0)
+    put(sandbox, FIRST, "/orders/_purged_infos_limit", 2)
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    assert "#rebuild-views-after-purges" in run(sandbox, "drain", f"--pod={NEW}").expect(0).err
 
 
 def test_a_fill_that_keeps_failing_times_out(make_sandbox: Make) -> None:

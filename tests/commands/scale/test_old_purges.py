@@ -171,6 +171,29 @@ def test_a_range_returns_to_a_file_with_purges_that_the_others_have_forgotten(
     assert count_documents(sandbox) == [KEPT + len(RETURNING)]
 
 
+def test_a_late_write_does_not_make_an_old_file_repeat_its_purges(real_sandbox: Make) -> None:
+    sandbox = with_old_purges(real_sandbox(2), n=1)
+    create(sandbox, RETURNING)
+    configure(sandbox, sandbox.pods, "cluster/n", "1")
+    ((old, path),) = paths_by_pod(sandbox, "orders")
+    drain = "drain", "--allow-one-copy", f"--pod={old}"
+    assert move(sandbox, *drain, patches="die_before_the_release").wait(300).code == -signal.SIGKILL
+    # A checkpoint names its own node if the other copy was the last to write it.
+    for row in ask(sandbox, old, f"{path}/_local_docs?include_docs=true")["rows"]:
+        if "purge-mem3" in row["id"] and "couchdiscover" not in row["id"]:
+            own = row["doc"] | {"target": sandbox.nodes[old].name}
+            put(sandbox, old, f"{path}/{row['id']}", own)
+    move(sandbox, *drain).wait(300).expect(0)
+
+    ((new, _),) = paths_by_pod(sandbox, "orders")
+    assert "couchdiscover" not in str(ask(sandbox, new, f"{path}/_local_docs"))
+    ask(sandbox, new, f"{path}/_compact", "POST", {})
+    wait_until(lambda: not ask(sandbox, new, path)["compact_running"])
+    put(sandbox, old, f"{path}/late", {})
+    wait_until(lambda: send_request(sandbox, new, f"{path}/late").ok)
+    assert count_documents(sandbox) == [KEPT + len(RETURNING) + 1]
+
+
 def with_many_purges(sandbox: Sandbox, databases: Iterable[str]) -> Sandbox:
     """Adds a node to a cluster whose databases need several batches for their purges alone."""
     for name in databases:

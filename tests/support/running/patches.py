@@ -111,6 +111,11 @@ def die_before_the_edit() -> None:
     setattr(copies, "edit_maps", _die)  # noqa: B010
 
 
+def die_before_the_release() -> None:
+    """Kills the run when the old copies have left the shard map, and the holds are still there."""
+    setattr(finish, "release_purges", _die)  # noqa: B010
+
+
 def die_before_comparing() -> None:
     """Kills the run when the shard map lists new copies that were not compared yet."""
     setattr(finish, "compare_from_start", _die)  # noqa: B010

@@ -59,11 +59,12 @@ def _find_gaps(context: MoveContext, states: States) -> set[Transfer]:
     gaps = set[Transfer]()
 
     def compare(transfer: Transfer, page: ChangedDocuments) -> bool:
-        goal, target = states[transfer].source.update_seq, context.writer(transfer.target.node)
-        # Later writes can still be on their way.
-        if any(
-            page.seqs[name] <= goal for name in target.file_lacks(transfer.file, page.revisions)
-        ):
+        source, target = (context.writer(copy.node) for copy in transfer)
+        goal = states[transfer].source.update_seq  # later writes can still be on their way
+        due = {name: leaves for name, leaves in page.revisions.items() if page.seqs[name] <= goal}
+        lacking = target.file_lacks(transfer.file, due)
+        # A client could have purged these revisions since we have read the page.
+        if lacking and lacking != source.file_lacks(transfer.file, lacking):
             gaps.add(transfer)
         return transfer not in gaps and page.last_seq < goal
 

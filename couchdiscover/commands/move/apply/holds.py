@@ -20,10 +20,11 @@ CouchDB 3.5.2 drops the oldest purge unless it finds a checkpoint for each of th
 import zlib
 from collections.abc import Collection, Iterable
 
-from couchdiscover.cluster.copy_states import Reading, Readings
+from couchdiscover.cluster.copy_states import HOLD, Reading, Readings
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.internals import purge_checkpoint
-from couchdiscover.commands.move.old_files import HOLD, hold_mark, is_held
+from couchdiscover.commands.move.old_files import hold_mark, is_held
+from couchdiscover.commands.move.results import warn_of_views
 from couchdiscover.couch.answers import PURGES_CHECKPOINT, CouchFailure
 from couchdiscover.couch.reader import NodeReader, path_of
 from couchdiscover.couch.shards import Copy, Transfer
@@ -37,28 +38,33 @@ def hold_purges(context: MoveContext, targets: Iterable[Copy]) -> None:
     """Writes the holds for these new copies that their ranges' files lack, including their own.
 
     CouchDB deletes the holds that name a node outside the shard map, so call this again right
-    before and right after the shard map lists a target. Raises CouchFailure.
+    before and right after the shard map lists a target. The first call also warns of the
+    views that repeated purges can damage. Raises CouchFailure.
     """
     wanted = [(copy, target) for target in targets for copy in copies_around(context, target)]
 
-    def write(reader: NodeReader, pair: tuple[Copy, Copy]) -> bool:
-        """Returns whether a compaction could have begun without the holds."""
+    def write(reader: NodeReader, pair: tuple[Copy, Copy]) -> Reading:
         (_, file), target = pair
-        if (reading := read_copy(reader, file)).info is None:
-            return False
+        reading = read_copy(reader, file)
         for peer in copies_around(context, target):
             # After the file's UUID, CouchDB expects the 32 characters of another file's UUID.
             ending = f"{hold_mark(target)}{zlib.crc32(peer.node.encode()):011x}"
-            if (
-                name := f"{PURGES_CHECKPOINT}{reading.info.uuid}{ending}"
-            ) not in reading.checkpoints:
+            name = reading.info and f"{PURGES_CHECKPOINT}{reading.info.uuid}{ending}"
+            if name and name not in reading.checkpoints:
                 document = purge_checkpoint(peer, seq=0)
                 NodeWriter(reader).put_local_document(f"{path_of(file)}/{name}", document)
-        return not is_held(reading, target)
+        return reading
 
-    is_first = context.readers.ask(wanted, lambda pair: pair[0].node, write).or_raise()
-    _wait_for_compactions(context, [pair[0] for pair in wanted if is_first[pair]])
-    context.journal.fills.held.update(target for _, target in wanted)
+    held = context.journal.fills.held
+    before = context.readers.ask(wanted, lambda pair: pair[0].node, write).or_raise().items()
+    new = {copy: reading for (copy, target), reading in before if target not in held}
+    node_for = {file.database: node for node, file in new}
+    context.warn(
+        warn_of_views(new, context.readers.ask_databases(node_for, NodeReader.purge_limit))
+    )
+    unheld = [copy for (copy, target), each in before if each.info and not is_held(each, target)]
+    _wait_for_compactions(context, unheld)
+    held.update(target for _, target in wanted)
 
 
 def hold_first_purges(context: MoveContext, fills: Iterable[Transfer], sources: Readings) -> None:
@@ -77,20 +83,29 @@ def hold_first_purges(context: MoveContext, fills: Iterable[Transfer], sources: 
 
 
 def release_purges(context: MoveContext, targets: Collection[Copy]) -> None:
-    """Deletes the holds in the ranges of these finished moves, also those of abandoned fills.
+    """Deletes the holds in the ranges of these mapped copies. Raises CouchFailure.
 
-    Only the holds for the copies that this run has filled for a later round stay.
+    The holds for an unmapped file stay, because it is either filled for a later round, or CouchDB
+    could still be filling it for a killed run.
+
+    An old file must not repeat its purges afterwards, when a slow request writes to it. It would,
+    because a purge checkpoint that a peer has written names the file's own node, and 3.5.2 deletes
+    a checkpoint whose node has left the shard map. So we let it name a node that stays.
     """
-    held = context.journal.fills.held
     for target in targets:
         context.run_due_checks()
-        needed = [hold_mark(other) for other in held - {target} if other.file == target.file]
-        is_deleted = target.file not in context.observation.mapped_on(target.node)
-        for node, file in () if is_deleted else copies_around(context, target):
-            for name in context.writer(node).purge_checkpoint_documents(file):
-                if HOLD in name and not any(mark in name for mark in needed):
-                    context.writer(node).delete_local_document(f"{path_of(file)}/{name}")
-        held.discard(target)
+        file, mapped = target.file, copies_around(context, target)
+        stored = (Copy(node.name, file) for node in context.observation.nodes if file in node.files)
+        unmapped = [copy for copy in stored if copy not in mapped]
+        for copy in (*unmapped, *mapped):
+            writer = context.writer(copy.node)
+            for name, document in writer.purge_checkpoint_documents(file).items():
+                path = f"{path_of(file)}/{name}"
+                if HOLD in name and not any(hold_mark(other) in name for other in unmapped):
+                    writer.delete_local_document(path)
+                elif HOLD not in name and copy in unmapped and document.get("target") == copy.node:
+                    writer.put_local_document(path, {**document, "target": target.node})
+        context.journal.fills.held.discard(target)
 
 
 def copies_around(context: MoveContext, target: Copy) -> list[Copy]:
