@@ -16,7 +16,7 @@ from couchdiscover.commands.move.apply.outdated import for_each_page
 from couchdiscover.commands.move.apply.pushes import push_to_mapped
 from couchdiscover.commands.move.observe import read_states
 from couchdiscover.couch.answers import CouchFailure
-from couchdiscover.couch.reader import ChangedDocuments, path_of
+from couchdiscover.couch.reader import ChangedDocuments
 from couchdiscover.couch.shards import Copy, FileInfo, Transfer
 
 COMPARISONS = 5
@@ -82,4 +82,4 @@ def _delete_checkpoints(
         context.run_due_checks()
         source, target = (context.writer(copy.node) for copy in transfer)
         for name in names_of(source.file_info(transfer.file), target.file_info(transfer.file)):
-            source.delete_local_document(f"{path_of(transfer.file)}/{name}")
+            source.delete_in_file(transfer.file, name)

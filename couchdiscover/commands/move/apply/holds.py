@@ -26,7 +26,7 @@ from couchdiscover.commands.move.internals import purge_checkpoint
 from couchdiscover.commands.move.old_files import hold_mark, is_held
 from couchdiscover.commands.move.results import warn_of_views
 from couchdiscover.couch.answers import PURGES_CHECKPOINT, CouchFailure
-from couchdiscover.couch.reader import NodeReader, path_of
+from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
@@ -51,8 +51,7 @@ def hold_purges(context: MoveContext, targets: Iterable[Copy]) -> None:
             ending = f"{hold_mark(target)}{zlib.crc32(peer.node.encode()):011x}"
             name = reading.info and f"{PURGES_CHECKPOINT}{reading.info.uuid}{ending}"
             if name and name not in reading.checkpoints:
-                document = purge_checkpoint(peer, seq=0)
-                NodeWriter(reader).put_local_document(f"{path_of(file)}/{name}", document)
+                NodeWriter(reader).put_in_file(file, name, purge_checkpoint(peer, seq=0))
         return reading
 
     held = context.journal.fills.held
@@ -100,19 +99,16 @@ def release_purges(context: MoveContext, targets: Collection[Copy]) -> None:
         for copy in (*unmapped, *mapped):
             writer = context.writer(copy.node)
             for name, document in writer.purge_checkpoint_documents(file).items():
-                path = f"{path_of(file)}/{name}"
                 if HOLD in name and not any(hold_mark(other) in name for other in unmapped):
-                    writer.delete_local_document(path)
+                    writer.delete_in_file(file, name)
                 elif HOLD not in name and copy in unmapped and document.get("target") == copy.node:
-                    writer.put_local_document(path, {**document, "target": target.node})
+                    writer.put_in_file(file, name, {**document, "target": target.node})
         context.journal.fills.held.discard(target)
 
 
 def copies_around(context: MoveContext, target: Copy) -> list[Copy]:
     """Returns a new copy together with the available mapped copies of its range."""
-    owners = context.observation.maps[target.file.database].by_range[target.file.range]
-    nodes = context.observation.available_names.intersection(owners) | {target.node}
-    return [Copy(node, target.file) for node in sorted(nodes)]
+    return sorted({*context.observation.available_copies(target.file), target})
 
 
 def _wait_for_compactions(context: MoveContext, copies: Collection[Copy]) -> None:

@@ -143,19 +143,12 @@ def _put_and_wait_until_used(context: MoveContext, document: Document) -> None:
         used = context.readers.ask_nodes(names, lambda node: node.shards(database)).or_raise()
         return [name for name in names if used[name] != wanted]
 
-    _fill_shard_caches(context, database)
+    # This makes every node load the shard map into its cache, from which `_shards` then responds.
+    # The cache is updated in the order of the changes, so the new map shows up there only after all
+    # earlier edits have been applied.
+    find_behind(context.observation.available_names)
     context.first_writer.put_maps([document])
     _wait_for_maps(context, [database], find_behind)
-
-
-def _fill_shard_caches(context: MoveContext, database: str) -> None:
-    """Makes every node load this shard map into its cache, before the map is edited.
-
-    Afterwards, ``_shards`` responds from the cache. The cache is updated in the order of the
-    changes, so the new map shows up there only after all earlier edits have been applied.
-    """
-    names = context.observation.available_names
-    context.readers.ask_nodes(names, lambda node: node.shards(database)).or_raise()
 
 
 def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: FindBehind) -> None:

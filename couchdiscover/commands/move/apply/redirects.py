@@ -25,7 +25,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from couchdiscover.commands.move import internals
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.couch.answers import shard_map_of
-from couchdiscover.couch.reader import NodeReader, path_of
+from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.copies.comparison import read_counts
@@ -74,7 +74,7 @@ def _set_redirects(readers: Readers, redirects: Mapping[Copy, internals.Redirect
     def put_checkpoints(reader: NodeReader, copy: Copy) -> None:
         info = read_counts(reader, copy.file).info  # None if its database has been deleted
         for name, document in internals.checkpoints_to_itself(copy, info).items() if info else ():
-            NodeWriter(reader).put_local_document(f"{path_of(copy.file)}/{name}", document)
+            NodeWriter(reader).put_in_file(copy.file, name, document)
 
     def put_redirect(reader: NodeReader, redirect: internals.Redirect) -> None:
         NodeWriter(reader).set_config(

@@ -41,9 +41,8 @@ from couchdiscover.commands.move.apply.outdated import write_fill_markers
 from couchdiscover.commands.move.journal import Digest, Seed, TransferState
 from couchdiscover.commands.move.old_files import SEED_NOTE
 from couchdiscover.commands.run.repair.apply.room import VolumeFull
-from couchdiscover.couch.answers import CouchFailure, Document
+from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.file_format import Folders
-from couchdiscover.couch.reader import path_of
 from couchdiscover.couch.shards import Copy, FileInfo, Transfer
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.engine.waiting import RETRY_SECONDS
@@ -162,14 +161,6 @@ def _info(context: MoveContext, copy: Copy) -> FileInfo:
     return context.readers.of_node(copy.node).file_info(copy.file)
 
 
-def _put(context: MoveContext, copy: Copy, name: str, document: Document) -> None:
-    context.writer(copy.node).put_local_document(f"{path_of(copy.file)}/{name}", document)
-
-
-def _delete(context: MoveContext, copy: Copy, name: str) -> None:
-    context.writer(copy.node).delete_local_document(f"{path_of(copy.file)}/{name}")
-
-
 class _Seeder(Struct):
     """Copies the files of one transfer, in as many attempts as keep getting further."""
 
@@ -191,7 +182,8 @@ class _Seeder(Struct):
         """
         context, before, (source, target) = self._context, self._before, self._transfer
         context.journal.fills.without_staged_files.discard(target.node)
-        _put(context, source, SEED_NOTE, {"source": before.uuid, "target": self._uuid})
+        note = {"source": before.uuid, "target": self._uuid}
+        context.writer(source.node).put_in_file(source.file, SEED_NOTE, note)
         failures = 0
         try:
             while True:
@@ -210,19 +202,18 @@ class _Seeder(Struct):
             raise
         finally:
             with suppress(CouchFailure):
-                _delete(context, source, SEED_NOTE)
+                context.writer(source.node).delete_in_file(source.file, SEED_NOTE)
 
     def _attempt(self) -> FileInfo:
         context, before, (source, target) = self._context, self._before, self._transfer
-        uuid = self._uuid
         self._delete_own_file()  # it can have been renamed, but not all of its indexes
         sides = _side(context, source.node), _side(context, target.node)
-        work = copy_files(*sides, source.file, before.file_size, (before.uuid, uuid))
+        work = copy_files(*sides, source.file, before.file_size, (before.uuid, self._uuid))
         with closing(work):
             context.wait(partial(self._copy_portion, work))
         # CouchDB opens a file whose header it cannot read as an empty database, with another UUID.
         copied = read_copy(context.readers.of_node(target.node), target.file).info
-        if copied is None or copied.uuid != uuid or copied.update_seq < before.update_seq:
+        if copied is None or copied.uuid != self._uuid or copied.update_seq < before.update_seq:
             raise CannotCopy("CouchDB does not find the documents in the copy")
         if read_copy(context.readers.of_node(source.node), source.file).has_had_purges:
             raise CannotCopy(seeding.HAS_PURGES)  # the first has come during the seed
@@ -293,11 +284,9 @@ def _write_checkpoints(
         return  # the source was replaced, which the push notices
     _write(context, (source, before), (target, copied), before.update_seq)
     _write(context, (target, copied), (source, present), before.update_seq)
-    owners = context.observation.maps[source.file.database].by_range[source.file.range]
-    for name in context.observation.available_names.intersection(owners) - {source.node}:
-        peer = Copy(name, source.file)
-        other = read_copy(context.readers.of_node(name), peer.file)
-        if other.info and name != target.node:
+    for peer in {*context.observation.available_copies(source.file)} - {source, target}:
+        other = read_copy(context.readers.of_node(peer.node), peer.file)
+        if other.info:
             _write(context, (peer, other.info), (target, copied), replicated_seq(other, inherited))
             _write(context, (target, copied), (peer, other.info), replicated_seq(inherited, other))
 
@@ -318,7 +307,7 @@ def _write(
     }
     document = {"seq": seq, "target_uuid": received.uuid, "history": {source.node: [entry]}}
     for copy in (source, target) if seq else ():
-        _put(context, copy, checkpoint_name(sent, received), document)
+        context.writer(copy.node).put_in_file(copy.file, checkpoint_name(sent, received), document)
 
 
 def _delete_inherited(context: MoveContext, target: Copy, info: FileInfo) -> None:
@@ -331,5 +320,5 @@ def _delete_inherited(context: MoveContext, target: Copy, info: FileInfo) -> Non
     own = info.uuid, term_hash(info.uuid)
     for name in context.readers.of_node(target.node).checkpoints(target.file):
         if not any(part in name for part in own):
-            _delete(context, target, name)
-    _delete(context, target, SEED_NOTE)
+            context.writer(target.node).delete_in_file(target.file, name)
+    context.writer(target.node).delete_in_file(target.file, SEED_NOTE)
