@@ -44,6 +44,7 @@ def hold_purges(context: MoveContext, targets: Iterable[Copy]) -> None:
     wanted = [(copy, target) for target in targets for copy in copies_around(context, target)]
 
     def write(reader: NodeReader, pair: tuple[Copy, Copy]) -> Reading:
+        """Returns the copy's reading from before its holds."""
         (_, file), target = pair
         reading = read_copy(reader, file)
         for peer in copies_around(context, target):
@@ -58,9 +59,9 @@ def hold_purges(context: MoveContext, targets: Iterable[Copy]) -> None:
     before = context.readers.ask(wanted, lambda pair: pair[0].node, write).or_raise().items()
     new = {copy: reading for (copy, target), reading in before if target not in held}
     node_for = {file.database: node for node, file in new}
-    context.warn(
-        warn_of_views(new, context.readers.ask_databases(node_for, NodeReader.purge_limit))
-    )
+    limits = context.readers.ask_databases(node_for, NodeReader.purge_limit)
+    context.warn(warn_of_views(new, limits))
+    # In these copies, a compaction could have begun without the holds.
     unheld = [copy for (copy, target), each in before if each.info and not is_held(each, target)]
     _wait_for_compactions(context, unheld)
     held.update(target for _, target in wanted)
