@@ -9,7 +9,7 @@ from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.shell import Shell
 from tests.support.running.runs import form_cluster
-from tests.support.setups.nodes import Make, ask, put
+from tests.support.setups.nodes import Make, ask, put, send_request
 from tests.support.setups.sandbox import Sandbox
 
 PAGE = "docs/how-to/restore.md"
@@ -45,7 +45,7 @@ def test_documents_users_and_permissions_return(real_sandbox: Make, tmp_path: Pa
     for source, target in ((original, server), (server, new)):
         assert copy(url_of(source), url_of(target)) == ["_users: 2 2", "shop%2Forders: 1 1"]
 
-    assert ask(new, POD, f"{ORDERS}/one?attachments=true")["_attachments"]["note"]["data"] == "aGk="
+    assert send_request(new, POD, f"{ORDERS}/one/note").content == b"hi"
     assert ask(new, POD, f"{ORDERS}/_security") == SECURITY
     assert ask(new, POD, "/_users/org.couchdb.user:ann")["derived_key"]
     assert "job" not in str(ask(server, POD, "/_replicator/_all_docs"))
