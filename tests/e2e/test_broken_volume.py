@@ -11,7 +11,7 @@ import pytest
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.guide_reader import Reader, run_block
+from tests.support.pages.guide_reader import run_block
 from tests.support.waiting import wait_until
 
 GUIDE = "docs/how-to/volumes.md"
@@ -24,7 +24,7 @@ DOCUMENTS = 100
 
 @pytest.mark.runs(GUIDE, REPLACE, "kubectl rollout", REPLACE_ANYWAY)
 def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
+    namespace: Namespace, cluster: ClusterRelease
 ) -> None:
     cluster.succeed(*cluster.installation())
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
@@ -62,5 +62,6 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
     # "The check never says yes".
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
     break_volume(HOPELESS)
-    assert "shards_lost" in reader.fail(GUIDE, REPLACE_ANYWAY, POD=HOPELESS)
+    output = run_block(namespace, PAGE, REPLACE_ANYWAY, POD=HOPELESS)
+    assert "The loss of documents is accepted in these databases: single." in output
     assert namespace.count_own_documents(HOPELESS, "orders") == DOCUMENTS
