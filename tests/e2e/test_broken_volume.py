@@ -63,5 +63,6 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
     break_volume(HOPELESS)
     output = run_block(namespace, PAGE, REPLACE_ANYWAY, POD=HOPELESS)
-    assert "The loss of documents is accepted in these databases: single." in output
+    assert "The loss of documents is accepted in these databases" in output
+    assert "databases: single." in output
     assert namespace.count_own_documents(HOPELESS, "orders") == DOCUMENTS
