@@ -117,7 +117,7 @@ def _refill_indexes(sandbox: Sandbox, folder: Path | None) -> Indexed:
     counts = count_documents(sandbox, DATABASE)
     sandbox.replace(POD, data=False)
     began = time.monotonic()
-    pending = partial(pending_changes, partial(ask, sandbox, "couchdb-0"), [DATABASE])
+    pending = partial(pending_changes, partial(ask, sandbox, POD), [DATABASE])
     if folder is None:
         wait_until(lambda: count_documents(sandbox, DATABASE) == counts and not pending(), 900, 1)
     else:

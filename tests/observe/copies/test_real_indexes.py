@@ -1,5 +1,6 @@
 """On real nodes, no change of an idle database may lack from an index when its wait has ended."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
@@ -7,7 +8,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.running.runs import form_cluster, start
-from tests.support.setups.large_database import pending_changes
+from tests.support.setups.large_database import SAVE_SECONDS, VIEW, document, pending_changes, store
 from tests.support.setups.nodes import Make, ask, put
 from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
@@ -54,13 +55,23 @@ def with_indexes(make: Make, data: Data) -> tuple[Sandbox, list[str]]:
     return sandbox, names
 
 
+def test_the_audit_notices_a_node_without_indexes(real_sandbox: Make) -> None:
+    sandbox = form_cluster(real_sandbox(3))
+    for channels in ("batch_channels", "incremental_channels"):  # then the indexer builds nothing
+        put(sandbox, LAST, f"/_node/_local/_config/ken/{channels}", "0")
+    put(sandbox, FIRST, "/orders?q=2")
+    store(partial(ask, sandbox), FIRST, "orders", [*map(document, range(20)), VIEW])
+    time.sleep(SAVE_SECONDS)  # the other nodes build theirs
+    assert all(pending_changes(partial(ask, sandbox, LAST), ["orders"]) for _ in range(20))
+
+
 @pytest.mark.parametrize("data", CASES.values(), ids=CASES)
 def test_a_refill_and_a_move_leave_nothing_unindexed(real_sandbox: Make, data: Data) -> None:
     sandbox, names = with_indexes(real_sandbox, data)
     sandbox.replace(LAST, data=False)
     assert start(sandbox, pod=LAST).wait(1200).expect(0).json["warnings"] == []
     # The last databases are the last to be indexed, so read them first.
-    assert pending_changes(partial(ask, sandbox, FIRST), reversed(names)) == 0
+    assert pending_changes(partial(ask, sandbox, LAST), reversed(names)) == 0
 
     sandbox.scale(4)
     patches = "audit_indexes expect_short_requests"

@@ -35,6 +35,10 @@ SAVE_SECONDS = 7.0
 
 LONGEST_WAIT = 3600.0
 
+INDEX_READINGS = 20
+"""Of three copies, each answered first in at least a fifth of our measured requests. So these
+readings miss a single unindexed copy about once in a hundred times."""
+
 
 def document(number: int) -> dict[str, Any]:
     """Returns a document of 1 kB, which CouchDB cannot compress."""
@@ -80,32 +84,39 @@ def seeded_pods(log: str, database: str) -> list[str]:
 
 
 def pending_changes(read: Callable[[str], Any], databases: Iterable[str]) -> int:
-    """Returns how many changes the indexes of all mapped copies lack. It starts no build."""
-    pending = 0
-    for database in databases:
-        behind = [
-            read(f"/{database}/{row['id']}/_info")["view_index"]["updates_pending"]["total"]
-            for row in read(f"/{database}/_design_docs")["rows"]
-        ]
-        empty = _empty_sequence_numbers(read, database) if any(behind) else 0
-        pending += sum(max(0, each - empty) for each in behind)
-    return pending
+    """Returns a number of changes that indexes of mapped copies lack, 0 if none lacks any.
+
+    It starts no build. CouchDB reports each range only from the copy that answers first, so we ask
+    ``INDEX_READINGS`` times (``findings/couchdb-index-info-hides-unindexed-copies.sh``).
+    """
+    designs = [
+        (database, row["id"])
+        for database in databases
+        for row in read(f"/{database}/_design_docs")["rows"]
+    ]
+    for database, design in designs * INDEX_READINGS:
+        behind: int = read(f"/{database}/{design}/_info")["view_index"]["updates_pending"]["total"]
+        if behind and behind > (empty := _empty_sequence_numbers(read, database)):
+            return behind - empty
+    return 0
 
 
 def _empty_sequence_numbers(read: Callable[[str], Any], database: str) -> int:
-    """Returns how far the mapped copies' ``update_seq`` are ahead of their last documents.
+    """Returns how far one copy of each range can be ahead of its last document, by ``update_seq``.
 
     Writing a setting such as ``_security`` raises that number. CouchDB reports this as a pending
     update, although no index lacks anything.
     """
     shard_map = read(f"/_node/_local/_dbs/{database}")
     suffix = bytes(shard_map["shard_suffix"]).decode()
-    files = [
-        f"/_node/{node}/shards%2F{range_}%2F{database}{suffix}"
-        for node in read("/_membership")["cluster_nodes"]  # a move's map also has placeholders
-        for range_ in shard_map["by_node"].get(node, ())
-    ]
+    members = read("/_membership")["cluster_nodes"]  # a move's map also has placeholders
+
+    def ahead(node: str, range_: str) -> int:
+        file = f"/_node/{node}/shards%2F{range_}%2F{database}{suffix}"
+        last = read(f"{file}/_changes?descending=true&limit=1")["last_seq"]
+        return int(read(file)["update_seq"] - last)
+
     return sum(
-        read(file)["update_seq"] - read(f"{file}/_changes?descending=true&limit=1")["last_seq"]
-        for file in files
+        max(ahead(node, range_) for node in nodes if node in members)
+        for range_, nodes in shard_map["by_range"].items()
     )
