@@ -16,6 +16,7 @@ from tests.support.setups.documents import paths_by_pod, write
 from tests.support.setups.nodes import Make, ask, intercept, put
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
+from tests.support.setups.storage import Storage
 
 FIRST, SECOND, NEW = (f"couchdb-{ordinal}" for ordinal in range(3))
 ERROR = Response(500, {"error": "error", "reason": "of the test"})
@@ -126,6 +127,9 @@ def test_a_purge_that_was_repeated_during_a_fill_is_reported_and_repaired(
         file.purges.append(file.purges[-1]._replace(seq=2))
     replicate(sandbox)
     run(sandbox, "check").expect(3, "replace no volume", reason="moves_unfinished")
+    run(sandbox, "check", "--wait", "--timeout=30s").expect(4, "replace no volume")
+    Storage(sandbox)
+    run(sandbox, "volume", "replace", FIRST, "--yes").expect(6, "repeat purges")
 
     run(sandbox, *command.split()).expect(0)
     assert {ask(sandbox, *copy)["doc_count"] for copy in paths_by_pod(sandbox, "orders")} == {9}
@@ -153,6 +157,35 @@ def test_holds_do_not_outlast_a_failure_to_delete_them(make_sandbox: Make, is_ki
     run(sandbox, *drain).expect(0)
     assert failed
     assert not pods_with_holds(sandbox)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_killed", [False, True], ids=["one run", "killed"])
+def test_ending_many_holds_is_progress(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, is_killed: bool
+) -> None:
+    monkeypatch.setattr("couchdiscover.commands.move.apply.finish.DATABASES", 2)
+    sandbox = form_cluster(make_sandbox(3))
+    for name in (f"db{number}" for number in range(16)):
+        put(sandbox, FIRST, f"/{name}?q=1&n=3")
+        revision = ask(sandbox, FIRST, f"/{name}/gone", "PUT", {})["rev"]
+        ask(sandbox, FIRST, f"/{name}/_purge", "POST", {"gone": [revision]})
+    sandbox.network.skip(60)
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    drain = "drain", f"--pod={NEW}", "--timeout=30s"
+
+    def fail_the_release(_pod: str, request: Request) -> Response | None:
+        return ERROR if request.method == "DELETE" and "-couchdiscover" in request.path else None
+
+    def delete_slowly(_pod: str, request: Request) -> None:
+        if request.method == "DELETE" and "purge-mem3" in request.path:
+            sandbox.network.skip(0.7)
+
+    if is_killed:  # then the next run also has to compare all ranges again
+        intercept(sandbox, fail_the_release)
+        run(sandbox, *drain).expect(4)
+    intercept(sandbox, delete_slowly)
+    run(sandbox, *drain).expect(0)
 
 
 def test_a_purge_during_the_comparison_is_no_gap(make_sandbox: Make) -> None:
