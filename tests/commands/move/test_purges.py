@@ -8,11 +8,13 @@ import json
 
 import pytest
 
+from couchdiscover.commands.move.phases import REQUEST_SECONDS
 from couchdiscover.couch.answers import MOVES_KEY
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod, write
+from tests.support.setups.move_trouble import fill_volume
 from tests.support.setups.nodes import Make, ask, intercept, put
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
@@ -157,6 +159,30 @@ def test_holds_do_not_outlast_a_failure_to_delete_them(make_sandbox: Make, is_ki
     run(sandbox, *drain).expect(0)
     assert failed
     assert not pods_with_holds(sandbox)
+
+
+def test_holds_last_as_long_as_old_requests(make_sandbox: Make) -> None:
+    sandbox, times = before_a_third_copy(make_sandbox), dict[str, float]()
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+
+    def note(_pod: str, request: Request) -> None:
+        if request.path.endswith("/_dbs/_bulk_docs"):
+            times["last edit"] = sandbox.network.now()
+        if request.method == "DELETE" and "-couchdiscover" in request.path:
+            times.setdefault("release", sandbox.network.now())
+
+    intercept(sandbox, note)
+    run(sandbox, "rebalance", "--timeout=30s").expect(0)
+    assert times["release"] - times["last edit"] >= REQUEST_SECONDS
+
+
+def test_a_full_volume_keeps_the_file_that_leads_to_the_holds(make_sandbox: Make) -> None:
+    sandbox = before_a_third_copy(make_sandbox)
+    fill_volume(sandbox, NEW, lambda: NEW in pods_with_holds(sandbox))
+    run(sandbox, "rebalance").expect(3, "stay there, because of purges")
+    sandbox.intercept = None
+    assert NEW in files_of(sandbox)
+    assert "release_purges" in run(sandbox, "drain", "--cancel").expect(0).step_kinds
 
 
 @pytest.mark.slow
