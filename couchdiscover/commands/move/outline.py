@@ -46,7 +46,7 @@ class ShownPhase(Enum):
 WITHOUT_DRAIN = ShownPhase.COPYING, ShownPhase.WAITING, ShownPhase.FINISHING
 """The phases of a command that empties no node."""
 
-PHASES_THAT_INCLUDE_A_WAIT = ShownPhase.RESTARTING, ShownPhase.VERIFYING
+PHASES_THAT_INCLUDE_A_WAIT = ShownPhase.RESTARTING, ShownPhase.FINISHING, ShownPhase.VERIFYING
 """A wait during one of these phases belongs to that phase, so we do not show ``WAITING`` for it."""
 
 

@@ -172,7 +172,8 @@ def test_holds_last_as_long_as_old_requests(make_sandbox: Make) -> None:
             times.setdefault("release", sandbox.network.now())
 
     intercept(sandbox, note)
-    run(sandbox, "rebalance", "--timeout=30s").expect(0)
+    result = run(sandbox, "rebalance", "--timeout=15s").expect(0)
+    assert result.err.count("Phase 2 of 3") == 1
     assert times["release"] - times["last edit"] >= REQUEST_SECONDS
 
 
