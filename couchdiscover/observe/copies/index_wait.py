@@ -180,10 +180,12 @@ class IndexWait:
         """Returns the time for as many passes as it takes to give each index of a copy a channel.
 
         We cannot rely on seeing that channels are scarce, because a pass starts its builds at once,
-        and they can all end between two lists.
+        and they can all end between two lists. If one pass is not enough, we allow a spare one: a
+        later pass also gives channels, briefly, to the indexes that are already built.
         """
         unseen = (len(self._unseen_indexes(copy)) for copy in copies if self.views is not None)
-        return INDEXER_DELAY * max(1, math.ceil(max(unseen, default=0) / BIG_CHANNELS))
+        passes = math.ceil(max(unseen, default=0) / BIG_CHANNELS)
+        return INDEXER_DELAY * (passes + 1 if passes > 1 else 1)
 
     def _unseen_indexes(self, copy: Copy) -> set[_Index]:
         return {_Index(copy, name) for name in (self.views or {})[copy.file.database]} - self._begun

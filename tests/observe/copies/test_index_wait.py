@@ -78,14 +78,14 @@ CASES = {
     ),
     "a build hangs": Case([build(10, 300, done=0)], 75, is_stuck=True),
     "unknown indexes, such as for search": Case([build(50, 58)], 123, views=None),
-    "too many indexes for the channels": Case([build(50, 58, MANY[0])], 130, views=MANY),
-    "too many indexes need two passes, which can go unseen": Case([], 130, views=MANY),
-    "an old build postpones both passes": Case([build(0, 20, MANY[0])], 151, views=MANY),
+    "too many indexes for the channels": Case([build(50, 58, MANY[0])], 195, views=MANY),
+    "too many indexes need two passes and a spare one": Case([], 195, views=MANY),
+    "an old build postpones all passes": Case([build(0, 20, MANY[0])], 216, views=MANY),
     "too many indexes, but all were seen": Case(
         [build(50, 58, name) for name in MANY], 59, views=MANY
     ),
-    "a big build takes a scarce channel": Case([build(90, 98, MANY[0])], 163, views=MANY),
-    "small builds find a channel": Case([build(90, 90, MANY[0], total=9)], 130, views=MANY),
+    "a big build takes a scarce channel": Case([build(155, 163, MANY[0])], 228, views=MANY),
+    "small builds find a channel": Case([build(155, 155, MANY[0], total=9)], 195, views=MANY),
     "many copies could still be in the queue": Case(
         [build(64, 64, total=9, copy=other(0))], 94, views=None, more_copies=299
     ),
