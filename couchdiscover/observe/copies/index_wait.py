@@ -54,7 +54,7 @@ LONG_SECONDS = 5
 """A build that has run this long is treated as big, however few changes it has."""
 
 MAX_FAILURES = 3
-"""After so many failed builds, an index is *stuck*. CouchDB itself would retry forever."""
+"""After so many failed builds, an index is *stuck*. CouchDB can keep retrying it forever."""
 
 Views = Mapping[str, Collection[str]]
 """By database, the IDs of the design documents with views, which include Mango indexes."""
