@@ -196,11 +196,7 @@ def _trusted(observation: Observation, absent_names: Sequence[str]) -> CopySet:
         if _was_refilled_without(observation, node, absent_names):
             continue
         copies.add_files(node.name, node.files & observation.certainly_new_files)
-        verified = observation.copies.tally.verified_copies.on(node.name)
-        # Two copies that lack the same documents still look equal. So we distrust a copy that an
-        # earlier run found behind. The last line also excludes copies whose files were missing.
-        behind = map(verified.of_database, node.catch_up_record.databases)
-        copies.add_files(node.name, verified.difference(*behind))
+        copies.add_files(node.name, observation.copies.tally.verified_copies.on(node.name))
     return copies - observation.copies.not_sources
 
 

@@ -59,14 +59,16 @@ def status_of(observation: Observation, pod: str) -> NodeStatus:
         # `is_refilling`: `run` keeps it in maintenance mode while CouchDB refills its lost volume.
         NodeStatus.REFILLING: node.is_refilling
         or (has_lost_volume and (is_behind or node.awaits_opening)),
-        # The mode is ours if a drain has set it (`is_leaving`), or if a new volume starts in it.
+        # The mode is ours if a drain has set it (`is_leaving`), or if the node has started in it.
         NodeStatus.MAINTENANCE: is_out_of_service and not (node.is_leaving or node.awaits_opening),
         NodeStatus.DISCONNECTED: not (node.members & observation.available_names) <= node.connected,
         NodeStatus.DAMAGED: has_damaged_copies,
         NodeStatus.BEING_DRAINED: node.is_leaving
         or (is_cordoned and _drain_has_work(observation, node)),
         NodeStatus.DRAINED: is_drained(observation, node),
-        NodeStatus.CATCHING_UP: is_behind or bool(observation.missing_maps.get(pod)),
+        NodeStatus.CATCHING_UP: is_behind
+        or bool(observation.missing_maps.get(pod))
+        or (node.awaits_opening and has_copies),
         NodeStatus.NOT_READY: node.up != "ok" or pod in observation.topology.unready_pods,
         NodeStatus.NO_DATA: not has_copies and is_known_empty,  # as after a scale-up
         NodeStatus.NO_COPIES: not has_copies,  # but not known to be empty or drained

@@ -19,7 +19,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ipaddress import IPv6Address
 from pathlib import Path
 
-from couchdiscover_sandbox.couchdb.config import NEW_VOLUME, Sections
+from couchdiscover_sandbox.couchdb.config import STARTS_CLOSED, Sections
 from couchdiscover_sandbox.couchdb.member import NO_NAME
 from couchdiscover_sandbox.errors import SandboxError
 from couchdiscover_sandbox.loopback import Addresses, is_free
@@ -264,21 +264,10 @@ class RealNode:
         if was_running:
             self.start()
 
-    @property
-    def has_new_volume(self) -> bool:
-        """Whether no node has started on its volume yet, or the volume is still marked as new."""
-        return (self.data / ".new-volume").exists() or not (self.data / "_dbs.couch").exists()
-
-    def mark_volume(self, *, is_new: bool) -> None:
-        """Sets or removes the mark of a new volume, and the ini file ``NEW_VOLUME`` with it."""
+    def start_closed(self) -> None:
+        """Makes each further start read the ini file ``STARTS_CLOSED``."""
         (self.folder / "default.d").mkdir(exist_ok=True)
-        (self.folder / "default.d" / "new-volume.ini").write_text(
-            _ini(NEW_VOLUME if is_new else {})
-        )
-        if is_new:
-            (self.data / ".new-volume").touch()
-        else:
-            (self.data / ".new-volume").unlink(missing_ok=True)
+        (self.folder / "default.d" / "starts-closed.ini").write_text(_ini(STARTS_CLOSED))
 
     def take_volume(self, folder: Path) -> Path:
         """Moves the data of a stopped node to a new folder, so that the node is empty."""

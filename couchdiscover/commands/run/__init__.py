@@ -8,7 +8,8 @@ Read ``plan.py`` first, which decides what is left to do. The other files are:
 
 * ``steps.py`` and ``apply.py``: the possible changes, and the requests that make them.
 * ``readiness.py`` and ``blocking.py``: whether a pod may become Ready.
-* ``empty_nodes.py``: how long a node on a new volume is kept from clients.
+* ``opening.py``: how long a starting node stays in maintenance mode.
+* ``empty_nodes.py``: how long an empty pod waits for an earlier cluster.
 * ``command.py``: the entry point, which hands these parts to the loop in ``engine/``.
 * ``introduction.py`` and ``own_node.py``: the log's first lines, and a pod's last requests.
 * ``creation_lock.py``: keeps two runs from creating databases at the same time.

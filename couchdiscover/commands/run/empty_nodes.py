@@ -1,27 +1,13 @@
-"""Keeps clients away from an empty node until we know whether it should have data.
+"""Keeps an empty pod from becoming Ready until we know whether it should have data.
 
 A node on a new volume can belong to a first installation or a scale-up, but it can also replace a
-lost volume, and only the other pods know which. Until they have responded, there are three dangers:
-
-* If the pod became Ready, applications would create their databases again. So the pod waits while
-  unavailable pods could have a cluster (``wait_for_earlier_cluster``).
-* The peers of a lost volume read its empty copies as soon as they connect, which is before ``run``
-  starts. So our chart starts a node on a new volume in maintenance mode, and ``admit_new_nodes``
-  lets the peers in only if the volume needs no refill (``repair/plan.py``).
-* Some images create ``_users`` as soon as ``/_up`` succeeds, which would give it a second shard
-  map. So ``/_up`` keeps failing until the node has joined (``open_joined_nodes``).
-
-The functions are pure: they only inspect an *observation*, which is one reading of all nodes. See
-docs/design/pod-start-design.md#a-new-volume.
+lost volume, and only the other pods know which. If the pod became Ready before they have responded,
+applications would create their databases again. See docs/design/pod-start-design.md#an-empty-pod.
 """
 
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.commands.run.repair.plan import skips_refill_mode
-from couchdiscover.commands.run.repair.steps import AdmitNewNode, BeginMaintenance, OpenNewNode
-from couchdiscover.diagnose.volumes import lost_volumes
-from couchdiscover.engine.verdicts import Stage, Wait
-from couchdiscover.net.address import FORMER_PASSWORD
+from couchdiscover.engine.verdicts import Wait
 from couchdiscover.output.listing import join_names
 from couchdiscover.settings import ClusterState
 
@@ -30,69 +16,6 @@ START_OTHER_PODS_MESSAGE = (
     "OrderedReady, create the StatefulSet again (--cascade=orphan) with podManagementPolicy: "
     "Parallel and --cluster-state existing."
 )
-
-
-def admit_new_nodes(observation: Observation) -> Stage[AdmitNewNode | BeginMaintenance]:
-    """Reduces the maintenance mode in which nodes have started to nolb, or hands it to a refill.
-
-    With nolb, only ``/_up`` fails. This comes first in a run, because a member in full maintenance
-    mode would miss the writes to the databases that are created in the meantime.
-    """
-    nodes = [node for node in observation.target_nodes if node.awaits_admission]
-    decisions = [_decide(observation, node) for node in nodes]
-    if steps := [step for step in decisions if not isinstance(step, Wait)]:
-        return Stage(steps)
-    return Stage(wait=next((wait for wait in decisions if isinstance(wait, Wait)), None))
-
-
-def open_joined_nodes(observation: Observation) -> Stage[OpenNewNode]:
-    """Lets ``/_up`` succeed on the new nodes that have joined, and know the cluster's databases.
-
-    A node with nothing to join, such as the first pod under ``OrderedReady``, is opened when its
-    pod becomes Ready (``readiness.py``).
-    """
-    coordinator = observation.coordinator
-    members = observation.cluster_of(coordinator).nodes if coordinator else ()
-    return Stage(
-        [
-            OpenNewNode(node.pod)
-            for node in observation.target_nodes
-            if node.awaits_opening and not node.awaits_admission
-            if node in members and node.finished and node.pod not in observation.missing_maps
-        ]
-    )
-
-
-def _decide(observation: Observation, node: Node) -> AdmitNewNode | BeginMaintenance | Wait:
-    is_lost = node.name in lost_volumes(observation)
-    if not skips_refill_mode(observation):
-        if is_lost:
-            return BeginMaintenance(node.pod)
-    elif node.pod == observation.own_pod:
-        return AdmitNewNode(node.pod)
-    elif is_lost:
-        # This Job would not see a refill through to its end, so the run in that pod must decide.
-        advice = "If this lasts, read the log of couchdiscover in that pod."
-        return Wait({node.pod: "to begin the refill of its lost volume"}, advice=advice)
-    return _wait_for_witness(observation, node) or AdmitNewNode(node.pod)
-
-
-def _wait_for_witness(observation: Observation, node: Node) -> Wait | None:
-    """Keeps the mode on while only unavailable pods could know of the node's earlier volume."""
-    # A verified volume remembers the volumes of all members that its node has ever met.
-    has_witness = any(other.has_verified_volume for other in observation.nodes)
-    if has_witness or observation.policy.start_alone:
-        return None
-    # The first pods of an installation must be able to start while the others do not exist yet. But
-    # a member with shard copies is past that, as when its pod has restarted during a refill.
-    is_member_with_copies = not node.is_standalone and observation.mapped_on(node.name)
-    if node.pod == observation.own_pod and not is_member_with_copies:
-        return wait_for_earlier_cluster(observation, node)
-    waits = {pod: why.message for pod, why in observation.unavailable.items()}
-    is_refused = any(why.refusal for why in observation.unavailable.values())
-    fix = f"Set {FORMER_PASSWORD} to their password." if is_refused else "Start these pods."
-    advice = f"{node.pod} stays in maintenance mode, because it could have lost its volume. {fix}"
-    return Wait(waits, advice=advice) if waits else None
 
 
 def wait_for_earlier_cluster(observation: Observation, node: Node) -> Wait | None:

@@ -1,8 +1,8 @@
 """What ``run`` in a pod does for that pod's node at the very end, even if it has timed out.
 
 The normal decisions for the own node are in ``readiness.py``. This module makes the last requests:
-it lets a verified member start during an outage of the Kubernetes API, and opens a new node whose
-cluster could not form.
+it lets a verified member start during an outage of the Kubernetes API, and opens a node whose pod
+becomes Ready after the timeout.
 """
 
 import contextlib
@@ -41,7 +41,7 @@ class LastRequests:
         if last_known is None or self._session.discovery.own_pod is None:
             return None
         verdict = decide_readiness(last_known, timed_out=wait)
-        if isinstance(verdict, Done) and isinstance(last_known, Observation):
+        if isinstance(verdict, Done):
             return verdict if self._open_node(last_known) else None
         return verdict if isinstance(verdict, Done | Refuse) else None
 
@@ -54,16 +54,15 @@ class LastRequests:
         if self._reader is not None:
             self._session.warn(create_checksum_marker(self._reader))
 
-    def _open_node(self, observation: Observation) -> bool:
-        """Opens this pod's node after the timeout, if it is on a new volume and has not joined.
-
-        Returns whether the mode in which the node has started is over.
-        """
-        node = observation.node(observation.own_pod)
+    def _open_node(self, last_known: Observation | OwnNode) -> bool:
+        """Opens this pod's node, and returns whether the mode in which it has started is over."""
+        if isinstance(last_known, OwnNode):
+            return self._reader is not None and try_to_open(self._reader)
+        node = last_known.node(last_known.own_pod)
         if node is None or not node.awaits_opening:
             return True
         pool = self._session.observer.pool.with_deadline(OWN_NODE_SECONDS)
-        return try_to_open(Readers(observation, pool).of_pod(node.pod))
+        return try_to_open(Readers(last_known, pool).of_pod(node.pod), node.uptime)
 
     def _ask_node(self) -> OwnNode | None:
         """Queries this pod's node directly, for when the Kubernetes API has never responded.
@@ -86,7 +85,9 @@ class LastRequests:
                     has_peers = len(reader.membership().members) > 1
                     # `run` writes the first volume marker only after it has verified the copies.
                     has_marker = reader.volume_history().volume_marker is not None
-                    is_member = has_peers and has_marker and reader.setup_state().finished
-                    can_serve = is_member and not config_of(reader.config()).starts_in_maintenance
-                    return OwnNode(pod.name, OwnState.MEMBER if can_serve else OwnState.UNVERIFIED)
+                    # A closed node cannot open `_users`, and so calls its setup unfinished.
+                    is_closed = config_of(reader.config()).maintenance_owner.awaits_opening
+                    is_finished = is_closed or reader.setup_state().finished
+                    is_member = has_peers and has_marker and is_finished
+                    return OwnNode(pod.name, OwnState.MEMBER if is_member else OwnState.UNVERIFIED)
         return None

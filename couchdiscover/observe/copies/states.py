@@ -48,7 +48,6 @@ class Event(Enum):
     """The copy could lack documents, for one of these reasons:
 
     * The search (``search.py``) found it behind, or could not read it.
-    * An earlier run listed its database as behind, in a local document (``CatchUpRecord``).
     * It has just been added to a shard map.
     * A command wants it verified.
     """

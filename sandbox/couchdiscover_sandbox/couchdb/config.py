@@ -25,11 +25,11 @@ Sections = dict[str, dict[str, str]]
 DEFAULT: Sections = {"chttpd": {"bind_address": LOOPBACK[0]}}
 """The settings in CouchDB's default.ini that matter here."""
 
-NEW_VOLUME: Sections = {
+STARTS_CLOSED: Sections = {
     "couchdb": {"maintenance_mode": "true"},
-    "couchdiscover": {"new_volume": "true"},
+    "couchdiscover": {"maintenance": "start"},
 }
-"""The ini file with which couchdiscover's chart starts a node on a new volume."""
+"""The ini file with which couchdiscover's chart starts each node."""
 
 
 def ini_value(text: str) -> str:

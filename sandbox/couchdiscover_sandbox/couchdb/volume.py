@@ -242,8 +242,6 @@ class Volume:
         none has been written. See ``checksums.py``."""
         self.hidden: Mapping[str, File] = {}
         """While CouchDB 3.3 runs: the files as a newer release left them, which 3.3 cannot read."""
-        self.is_marked_new = False
-        """Whether it has the hidden file with which the chart marks a new volume."""
 
     @property
     def paths(self) -> list[str]:
@@ -271,7 +269,6 @@ class Volume:
         copy.shards = {path: file.copy() for path, file in self.shards.items()}
         copy.others = {path: file.copy() for path, file in self.others.items()}
         copy.md5_state, copy.hidden = self.md5_state, self.hidden  # their files never change
-        copy.is_marked_new = self.is_marked_new
         return copy
 
     def maps(self) -> Iterator[ShardMap]:

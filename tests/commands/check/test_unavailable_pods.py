@@ -122,7 +122,7 @@ def test_a_copy_on_a_new_volume_does_not_count(make_sandbox: Make, state: str) -
     for number in range(3):
         put(sandbox, FIRST, f"/{pair}/d{number}", {})
     pass_time(sandbox)
-    sandbox.closes_new_volumes = state == "closed"
+    sandbox.starts_closed = state == "closed"
     sandbox.pause_replication(SECOND, documents=1)
     sandbox.lose_volume(SECOND)
     if state == "refilling":

@@ -39,7 +39,7 @@ QUICK = "--timeout=3s"
 
 def start_like_the_chart(sandbox: Sandbox, pod: str, *, empty: bool = False) -> None:
     """Replaces a pod by one of our chart, up to the moment in which ``run`` would begin."""
-    sandbox.closes_new_volumes = True
+    sandbox.starts_closed = True
     sandbox.stop(pod)
     sandbox.wipe(pod, data=empty)
     sandbox.initialize(pod)

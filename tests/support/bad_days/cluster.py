@@ -82,7 +82,7 @@ class Cluster:
 
     def install(self) -> None:
         """Starts all pods together, so that they form a cluster."""
-        self.sandbox.closes_new_volumes = bool(self._settings.wait)
+        self.sandbox.starts_closed = bool(self._settings.wait)
         for pod in self.sandbox.existing.values():
             pod.initializing = True
         for started in [self._threads.submit(self._start, pod) for pod in self.sandbox.pods]:

@@ -131,8 +131,6 @@ class Guard:
                 return "" if node.config.get("couch_peruser", "enable") else "it was never enabled"
             case ["_node", "_local", "_config", section, key]:
                 return self._check_setting(node, section, key, request)
-            case ["_node", "_local", "_dbs", "_local", "couchdiscover-behind"]:
-                return ""
             case ["_node", "_local", "_dbs", "_local", "couchdiscover"] if _keeps_marker(
                 node, request
             ):
@@ -210,7 +208,9 @@ class Guard:
         new_volume = node.config.get("couchdiscover", "new_volume")
         if new_volume and request.json() == "false" and request.headers.get(PERSIST) != "false":
             return self._check_opening(node)
-        if owner == "join" and request.headers.get(PERSIST) == "false":
+        if owner in ("start", "join") and request.headers.get(PERSIST) == "false":
+            if request.json() == "true":
+                return "the pod is Ready" if self.sandbox.is_ready(self._pod_of(node)) else ""
             return self._check_opening(node)
         if new_volume and not owner and node.config.write_error:
             return UNNECESSARY  # the same value again, after CouchDB could not save it
@@ -224,6 +224,9 @@ class Guard:
         if request.headers.get(PERSIST) != "false":
             return "the mode would outlast a restart"
         return self._check_marker(node) if request.json() == "false" and not is_leaving else ""
+
+    def _pod_of(self, node: Node) -> str:
+        return next(pod for pod, other in self.sandbox.nodes.items() if other is node)
 
     def _check_opening(self, node: Node) -> str:
         """Checks the end of the mode in which a node has started, or its reduction to nolb."""

@@ -929,7 +929,7 @@ def a_run_that_was_killed_during_a_refill(make: Make) -> Iterator[Sandbox]:
 def a_pod_that_was_replaced_right_after_its_first_run(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
     sandbox.node("couchdb-1").mark_volume(is_new=True)
-    sandbox.closes_new_volumes = True
+    sandbox.starts_closed = True
     sandbox.restart("couchdb-1")
     pass_time(sandbox)
     yield sandbox

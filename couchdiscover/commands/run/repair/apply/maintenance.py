@@ -7,8 +7,8 @@ persisted, so both vanish together when CouchDB restarts. The owners are:
 
 | owner        | ``owner.mode`` | meaning                                                       |
 |--------------|----------------|---------------------------------------------------------------|
-| START        | "true"         | the pod's ini file sets the mode, because the volume is new   |
-| JOIN         | "nolb"         | the new volume needs no refill, but its node has yet to join  |
+| START        | "true"         | the node has just started, and could be empty or behind       |
+| JOIN         | "nolb"         | peers may use it, but it has yet to join, or to get _security |
 | REFILL       | "true"         | clients must not read a new, empty volume until it is filled  |
 | DRAIN        | "nolb"         | only ``/_up`` fails, which takes the pod out of the Service   |
 | ENDED_REFILL | "false"        | the refill's mode has ended, and no run should start it again |
@@ -18,9 +18,9 @@ The two settings cannot be written atomically, and no run would ever end a mode 
 without an owner. The writes are therefore ordered so that the owner survives if a run is killed, or
 if two runs overlap. One gap remains when both happen at once (see ``end_maintenance``).
 
-A mode from the pod's ini file would return with each restart of CouchDB's container, which does not
-repeat the initContainer that could end it. So the end of that mode is persisted, also if a refill
-has taken the mode over in the meantime.
+A mode from the pod's ini file also ends only in memory, so that it returns with each restart of
+CouchDB, after which the pod executes ``run`` again (``couchdiscover/reopen``). A pod that sets
+``NEW_VOLUME`` instead does not do that, so there we persist the end.
 
 The functions raise CouchFailure if a request fails.
 """
@@ -33,6 +33,7 @@ from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.config import config_of
+from couchdiscover.observe.copies.outages import UPTIME_TOLERANCE_SECONDS
 
 MODE_SETTING = "couchdb", "maintenance_mode"
 
@@ -56,29 +57,36 @@ def take_over_maintenance(writer: NodeWriter) -> None:
     writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.REFILL)
 
 
-def admit_new_node(writer: NodeWriter) -> None:
+def admit_node(writer: NodeWriter, uptime: float) -> None:
     """Reduces the mode in which a node has started to nolb, unless another run has ended it.
 
     If another run opened the node between our reading and our write, we would close it again. So
     both runs hold the node's ``CreationLock``, and the write expires before that lock does.
     """
     sections = writer.config()
-    if config_of(sections).maintenance_owner.awaits_opening:
+    if config_of(sections).maintenance_owner.awaits_opening and _is_same_start(writer, uptime):
         writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.JOIN)
         writer.set_in_memory(*MODE_SETTING, MaintenanceOwner.JOIN.mode, decided_on=sections)
 
 
-def open_new_node(writer: NodeWriter) -> None:
+def open_node(writer: NodeWriter, uptime: float = 0.0) -> None:
     """Ends the mode in which a node has started, unless a refill has taken it over."""
-    end_maintenance(writer, MaintenanceOwner.START, MaintenanceOwner.JOIN)
+    if _is_same_start(writer, uptime):
+        end_maintenance(writer, MaintenanceOwner.START, MaintenanceOwner.JOIN)
 
 
-def try_to_open(reader: NodeReader) -> bool:
-    """Opens a new node outside the loop. Returns whether it is verified to be open, and does not
-    raise."""
+def _is_same_start(reader: NodeReader, uptime: float) -> bool:
+    """Whether the node has not restarted, and missed more writes, since we saw this uptime."""
+    started_at = int(reader.dbs_info().instance_start_time) / 1e6
+    return reader.server_time - started_at >= uptime - UPTIME_TOLERANCE_SECONDS
+
+
+def try_to_open(reader: NodeReader, uptime: float = 0.0) -> bool:
+    """Opens a node outside the loop. Returns whether that mode is verified to be over, and does
+    not raise."""
     with suppress(CouchFailure):
-        open_new_node(NodeWriter(reader))
-        return config_of(reader.config()).maintenance == "false"
+        open_node(NodeWriter(reader), uptime)
+        return not config_of(reader.config()).maintenance_owner.awaits_opening
     return False
 
 
@@ -88,14 +96,13 @@ def end_maintenance(writer: NodeWriter, *owners: MaintenanceOwner) -> None:
     owner = config.maintenance_owner
     if owner not in owners:
         return  # the node has restarted, or another run was faster
+    is_closed = config.maintenance == "true"  # also with JOIN, if its admission was killed halfway
     if config.starts_in_maintenance:
         # The mode goes first, because without NEW_VOLUME it would pass for the operator's.
         save_setting(writer, *MODE_SETTING, "false", is_secret=False)
         save_setting(writer, *NEW_VOLUME, "false", is_secret=False)
-    elif config.maintenance == owner.mode:
+    elif config.maintenance == owner.mode or (owner.awaits_opening and is_closed):
         writer.set_in_memory(*MODE_SETTING, "false")
-    if owner is MaintenanceOwner.START:
-        return  # NEW_VOLUME was its only record
     # After a refill, leave ENDED_REFILL behind, so that a later run does not put the
     # node back into maintenance mode for the same lost volume.
     after = MaintenanceOwner.ENDED_REFILL if owner.is_refill else MaintenanceOwner.NONE

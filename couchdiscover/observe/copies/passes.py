@@ -1,0 +1,143 @@
+"""Sees the end of a *pass*, in which a node's peers replicate all of their shared files to it.
+
+Reading all copies of thousands of databases takes minutes, while CouchDB compares them in seconds.
+Its peers begin a pass when a node's document in ``_nodes`` is written, and go through the databases
+in the order of their names (``initial_sync`` in src/mem3/src/mem3_sync.erl; tested with 3.3.1 and
+3.5.2). Each push also repairs ``_security``, unless the node is in full maintenance mode.
+
+CouchDB does not report how far a pass has come, and the push of a complete copy leaves no trace. So
+before we start the pass, we put a *mark* into the checkpoints of some of the node's files, which
+the next push from that peer removes (``commands/run/repair/apply/passes.py``).
+
+For example, we mark every 25th of the databases db-0001 to db-2000, and the last three. When all
+marks are gone, each peer has pushed every database up to db-2000. One mark at the end would not do,
+because a pass that was already halfway through could remove it. And if a client has written to
+db-2000, that write could have caused the push, so the pass vouches only for the names before
+db-1999. The search reads the rest, and everything if the pass stalls.
+"""
+
+import math
+from bisect import bisect_left
+from collections.abc import Iterable
+from itertools import chain
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from couchdiscover.cluster.copy_states import spread_sample
+from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.reader import NodeReader
+from couchdiscover.couch.shards import NodeNames, Transfer
+from couchdiscover.observe.copies.comparison import read_counts
+from couchdiscover.observe.readers import Readers
+
+POLLED = 8
+"""How many marks we read at once."""
+
+SETTLE_SECONDS = 3.0
+"""How long we wait at least after the last mark is gone. A peer runs ten pushes at once, and shows
+a large one in its backlog only after the first 2,500 changes."""
+
+
+class Mark(NamedTuple):
+    """A marked checkpoint in the target of a transfer."""
+
+    transfer: Transfer
+    checkpoint: str
+    source_seq: int
+    """The source's update sequence before the mark was written."""
+
+
+class PendingChanges(Struct):
+    """Watches the peers' *backlog*: the changes that their large pushes have yet to send."""
+
+    least: float = math.inf
+    shrank_at: float = -math.inf
+
+    def read(self, readers: Readers, names: Iterable[str]) -> float:
+        """Returns the backlog of these nodes, which is infinite if one cannot be read."""
+        answers = readers.ask_nodes(names, NodeReader.sync_backlog)
+        backlog = math.inf if answers.failures else sum(answers.values.values())
+        if backlog < self.least:
+            self.least, self.shrank_at = backlog or math.inf, readers.now()
+        return backlog
+
+
+class Pass(Struct):
+    """One pass to the node ``target``. Times are in seconds, as returned by ``Readers.now``."""
+
+    target: str
+    marks: list[Mark]
+    """The marks that we have not seen removed, in the order of the databases."""
+    closed: NodeNames
+    """The nodes that were in maintenance mode at its start, and so could not vote on security."""
+    advanced_at: float
+    covered: FileSet | None = None
+    """The files that all reachable peers have pushed. None until the pass is over."""
+    _settle_seconds: float = SETTLE_SECONDS
+    _reached: dict[str, str] = field(default_factory=dict)
+    """By peer, the last database whose mark only a pass can have removed."""
+    _pending: PendingChanges = field(default_factory=PendingChanges)
+
+    def poll(self, readers: Readers) -> None:
+        """Reads how far the pass has come, and sets ``covered`` if it has ended or stalled."""
+        if self.covered is not None:
+            return
+        shared, before = shared_files(readers, self.target), len(self.marks)
+        self.marks = [mark for mark in self.marks if mark.transfer.source.node in shared]
+        while self._drop_removed_marks(readers):
+            pass
+        now = readers.now()
+        if removed := before - len(self.marks):
+            # An older pass can have removed the later marks, while ours is still on its way from
+            # the last mark that it has removed to the point at which the older one was.
+            between_marks = (now - self.advanced_at) * len(shared) / removed
+            self.advanced_at, self._settle_seconds = now, max(SETTLE_SECONDS, between_marks)
+        is_due = not self.marks and now >= self.advanced_at + self._settle_seconds
+        if is_due and self._pending.read(readers, shared) == 0:
+            tails = (_from(self._reached.get(name, ""), files) for name, files in shared.items())
+            self.covered = FileSet().union(*shared.values()).difference(*tails)
+        # After a node has stopped in the middle of a pass, its peers can refuse to begin another.
+        # The other two thirds of the timeout remain for reading the copies.
+        elif now - self.progress_at >= readers.observation.policy.timeout / 3:
+            self.covered = FileSet()
+
+    @property
+    def progress_at(self) -> float:
+        """When a mark was last removed, or the backlog has shrunk."""
+        return max(self.advanced_at, self._pending.shrank_at)
+
+    def _drop_removed_marks(self, readers: Readers) -> bool:
+        """Reads the first marks and a sample of the others, and returns whether any is gone."""
+        polled = [*self.marks[:2], *spread_sample(self.marks, len(self.marks), POLLED)]
+        is_marked = readers.ask(
+            polled,
+            lambda mark: mark.transfer.target.node,
+            lambda reader, mark: reader.has_mark(mark.transfer.file, mark.checkpoint),
+        ).values
+        sources = readers.ask(
+            (mark for mark in is_marked if not is_marked[mark]),
+            lambda mark: mark.transfer.source.node,
+            lambda reader, mark: read_counts(reader, mark.transfer.file),
+        ).values
+        for mark, source in sources.items():
+            self.marks.remove(mark)
+            peer, database = mark.transfer.source.node, mark.transfer.file.database
+            if source.info and source.info.update_seq == mark.source_seq:
+                self._reached[peer] = max(database, self._reached.get(peer, ""))
+        return bool(sources)
+
+
+def shared_files(readers: Readers, target: str) -> dict[str, FileSet]:
+    """Returns the files that each reachable peer pushes to the node ``target``, if it has any."""
+    mapped_on = readers.observation.mapped_on
+    shared = {name: mapped_on(name) & mapped_on(target) for name in readers.names - {target}}
+    return {name: files for name, files in shared.items() if files}
+
+
+def _from(database: str, files: FileSet) -> FileSet:
+    """Returns the files of this database, and of all later ones."""
+    names = files.databases
+    return FileSet(
+        chain.from_iterable(map(files.of_database, names[bisect_left(names, database) :]))
+    )
