@@ -238,7 +238,7 @@ defaults, and the user's values.
 {{- toYaml $result }}
 {{- end }}
 
-{{/* The resources of the containers copy-config and idle. */}}
+{{/* The resources of the container copy-config. */}}
 {{- define "couchdb-cluster.initResources" -}}
 {{- $own := .Values.initResources | default dict -}}
 requests:

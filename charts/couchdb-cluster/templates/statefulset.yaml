@@ -7,6 +7,8 @@ would otherwise also restart the pods that stay.
 {{- $selector := dict "matchLabels" (include "couchdb-cluster.selector" . | fromYaml) }}
 {{- $restricted := dict "allowPrivilegeEscalation" false "capabilities" (dict "drop" (list "ALL")) }}
 {{- $readOnly := set (deepCopy $restricted) "readOnlyRootFilesystem" true }}
+{{- /* If the user's `config` sets a maintenance mode, couchdiscover must not take it for its own. */}}
+{{- $startsClosed := not (has (toString (default dict (default dict .Values.config).couchdb).maintenance_mode) (list "true" "nolb")) }}
 {{- $annotations := dict "couchdiscover/ready-only-as-member" "true" }}
 {{- with .Values.couchdbVersion }}
 {{- $_ := set $annotations "couchdiscover/couchdb-version" . }}
@@ -89,11 +91,13 @@ spec:
             - |
               {{- .Files.Get "files/refuse-copied-pod.sh" | trim | nindent 14 }}
               {{- .Files.Get "files/check-volume.sh" | trim | nindent 14 }}
-              {{- .Files.Get "files/close-new-volume.sh" | trim | nindent 14 }}
               {{- if .Values.ipv6 }}
               {{- .Files.Get "files/name-node.sh" | trim | nindent 14 }}
               {{- end }}
-              cp -R /opt/couchdb/etc/local.d/. "$LOCAL_D"
+              cp -R /opt/couchdb/etc/local.d/. "$LOCAL_D" || exit
+              {{- if $startsClosed }}
+              {{- .Files.Get "files/start-closed.sh" | trim | nindent 14 }}
+              {{- end }}
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -163,20 +167,17 @@ spec:
             {{- end }}
             - name: ERL_FLAGS
               value: {{ quote $flags }}
-          startupProbe: # couchdiscover starts when this port is open
-            tcpSocket:
-              port: couchdb
-            periodSeconds: 1
-            failureThreshold: 300
+          # There is no startupProbe, so that couchdiscover starts while CouchDB boots.
           readinessProbe:
             httpGet:
               path: /_up
               port: couchdb
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 5
           livenessProbe: # not /_up, because maintenance mode must not restart CouchDB
             tcpSocket:
               port: couchdb
+            initialDelaySeconds: 200 # with the failures below, CouchDB has five minutes to boot
             periodSeconds: 20
             timeoutSeconds: 5
             failureThreshold: 6
@@ -231,33 +232,30 @@ spec:
               mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               readOnly: true
       containers:
-        # A pod needs at least one ordinary container. Kubernetes stops sidecars such as CouchDB only after this
-        # container, so its delay on SIGTERM gives the Service time to stop routing to the pod. It starts after
-        # couchdiscover has succeeded, so it also undoes what copy-config has prepared for a new volume. It only empties
-        # the ini file, because the running CouchDB can still refer to that file.
-        - name: idle
-          image: {{ .Values.image | quote }}
-          imagePullPolicy: {{ .Values.imagePullPolicy }}
-          command:
-            - sh
-            - -c
-            - |
-              trap 'sleep 3; exit 0' TERM
-              rm -f /data/.new-volume
-              truncate -c -s 0 /local.d/00-new-volume.ini
-              sleep infinity & wait
-          securityContext:
+        # Kubernetes does not repeat the initContainers if only CouchDB restarts, so this container then executes
+        # `couchdiscover run`, which opens the node again.
+        - name: reopen
+          image: {{ $couchdiscover.image | quote }}
+          imagePullPolicy: {{ $couchdiscover.imagePullPolicy }}
+          command: [/opt/couchdiscover/bin/python3, -m, couchdiscover.reopen]
+          args: [--cluster-state={{ $couchdiscover.clusterState }}]
+          env:
+            {{- include "couchdb-cluster.fromSecret" (list . "COUCHDB_USER" "COUCHDB_PASSWORD") | trim | nindent 12 }}
+            {{- include "couchdb-cluster.couchdiscoverEnv" . | nindent 12 }}
+            {{- if $startsClosed }}
+            - name: LOCAL_D
+              value: /local.d
+            {{- end }}
+          securityContext: # CouchDB's user, because both write the files in local-config
             {{- include "couchdb-cluster.override" (list $readOnly .Values.containerSecurityContext) | nindent 12 }}
           resources:
-            {{- include "couchdb-cluster.initResources" . | nindent 12 }}
+            {{- toYaml $couchdiscover.resources | nindent 12 }}
           volumeMounts:
             - name: local-config
               mountPath: /local.d
-            - name: data
-              mountPath: /data
-              {{- with .Values.storage.subPath }}
-              subPath: {{ quote . }}
-              {{- end }}
+            - name: kubernetes-api
+              mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              readOnly: true
         {{- with .Values.sidecars }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -1,0 +1,20 @@
+"""The entry point of the container ``reopen``: ``python -m couchdiscover.reopen [OPTION]...``.
+
+The options are passed on to ``run``. The variable LOCAL_D names CouchDB's folder ``etc/local.d``,
+if that is on a volume which outlives CouchDB's container.
+"""
+
+import os
+import signal
+import sys
+from pathlib import Path
+from threading import Thread
+
+from couchdiscover.reopen.ini import maintain
+from couchdiscover.reopen.watch import Probe, supervise
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # PID 1 ignores SIGTERM otherwise
+    if folder := os.getenv("LOCAL_D"):
+        Thread(target=maintain, args=[Path(folder)], daemon=True).start()
+    sys.exit(supervise(Probe(), [sys.executable, "-m", "couchdiscover", "run", *sys.argv[1:]]))
