@@ -106,6 +106,7 @@ def supervise(probe: Probe, command: Sequence[str]) -> int:
             if run and (code := run.poll()) is not None:
                 if code:
                     return code if code > 0 else 128 - code  # as a shell reports a signal
+                sys.stderr.write("`couchdiscover run` has finished. Watching CouchDB again.\n")
                 run = None
             trigger.note(status := probe.status())
     except KeyboardInterrupt:

@@ -40,7 +40,7 @@ def test_a_pod_of_the_example_can_be_inspected_but_not_copied(
     namespace.create_credentials()
     namespace.apply("initcontainer", statefulset_patch("Parallel", 1))
     namespace.wait_for_rollout()
-    assert_copy_is_refused(namespace, "couchdb-0", "pause")
+    assert_copy_is_refused(namespace, "couchdb-0", "reopen")
     assert "_dbs.couch" in reader.follow(PAGE, EXEC)
     image = namespace.images["docker.io/library/couchdb"]
     assert "_dbs.couch" in reader.filling_in(TOOLS=image).follow(PAGE, DEBUG)
@@ -64,4 +64,4 @@ def test_an_image_that_waits_for_up_finds_users_in_every_pod_of_the_chart(
     for pod in namespace.pods():
         assert namespace.kubectl("logs", pod, "--container=eager") == "412\n", pod
     cluster.succeed("test", "db")
-    assert_copy_is_refused(namespace, "db-couchdb-0", "idle")
+    assert_copy_is_refused(namespace, "db-couchdb-0", "reopen")

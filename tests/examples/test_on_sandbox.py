@@ -39,7 +39,7 @@ def play(sandbox: Sandbox, folder: str, pod: str | None = None) -> Result:
         container.get("args", [])
         for document in documents(folder)
         for container in (containers(document.pod) if document.pod else ())
-        if "/couchdiscover:" in container["image"]
+        if "/couchdiscover:" in container["image"] and container["name"] != "reopen"
     )
     ended = run(sandbox, *arguments, pod=pod, **credentials(sandbox), COUCHDISCOVER_STATEFULSET="")
     assert not [request for request in sandbox.api.requests if request.status in (401, 403)]

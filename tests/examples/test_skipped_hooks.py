@@ -166,7 +166,9 @@ UPGRADES = [
     case("existingSecret", [], delete(SECRET), before=VAULT),
     case("the user's UUID", [], delete(UUID_MAP), before=[UUID]),
     case("a new password in the Secret", [], put_secret(SECRET, "rotated")),
-    case("a setting", [JOIN], "config.log.level=notice"),
+    case("a setting", [], "config.log.level=notice"),
+    case("an administrator", [JOIN], "config.admins.alice=-pbkdf2-hash"),
+    case("another UUID", [JOIN], f"config.couchdb.uuid={'cd' * 16}", before=[UUID]),
     case("the number of copies", [JOIN], "config.cluster.n=2"),
     case("the pods' memory", [JOIN], "resources.limits.memory=2Gi"),
     # Values that give the hooks work.

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from couchdiscover_sandbox.couchdb.config import NEW_VOLUME
+from couchdiscover.reopen.ini import OUR_FILE, START_CLOSED
 from couchdiscover_sandbox.image import parse_ini
 from tests.support.manifests.examples import EXAMPLES
 from tests.support.manifests.helm import CLUSTER_CHART, render
@@ -132,31 +132,30 @@ def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(
     assert not any(volume.iterdir())
 
 
-def test_a_volume_starts_closed_until_idle_has_run(volume: Path, tmp_path: Path) -> None:
-    pod = render(CLUSTER_CHART)["StatefulSet/db-couchdb"]["spec"]["template"]["spec"]
-    copy_config, idle = (pod[kind][0]["command"][2] for kind in ("initContainers", "containers"))
-    ini, saved = tmp_path / "00-new-volume.ini", tmp_path / "docker.ini"
+def test_every_start_is_closed_unless_the_user_has_saved_a_mode(tmp_path: Path) -> None:
+    def prepared_file() -> bytes:
+        script = CLUSTER_CHART / "files" / "start-closed.sh"
+        subprocess.run(["sh", script], env={"PATH": os.defpath, "LOCAL_D": tmp_path}, check=True)
+        return (tmp_path / OUR_FILE).read_bytes()
 
-    def starts_closed() -> bool:
-        ini.unlink(missing_ok=True)
-        script = copy_config.rpartition("cp -R")[0]  # the image's files are not here
-        places = {"VOLUME": str(volume), "DATA": str(volume), "LOCAL_D": str(tmp_path)}
-        subprocess.run(["sh", "-c", script], env={"PATH": os.defpath, **places}, check=True)
-        return ini.exists() and parse_ini(ini.read_text()) == NEW_VOLUME
+    assert prepared_file() == START_CLOSED
+    saved = max(tmp_path.glob("*.ini"))
+    assert saved.name == "docker.ini", "CouchDB saves its settings in the last file"
+    assert prepared_file() == START_CLOSED, "the machine has rebooted"
+    saved.write_text("[couchdb]\nmaintenance_mode = nolb\n")
+    assert prepared_file() == b""
+    assert "nolb" in saved.read_text()
 
-    assert starts_closed()
-    put(volume, "")
-    saved.write_text("[couchdb]")
-    assert starts_closed(), "the pod has restarted during a refill"
-    assert saved.read_text() == ""
 
-    script = idle.replace(" /data/", f" {volume}/").replace(" /local.d/", f" {tmp_path}/")
-    subprocess.run(["sh", "-c", script.replace("sleep infinity", "true")], check=True)
-    assert ini.read_text() == ""
-    saved.write_text("[couchdb]")
-    assert not starts_closed()
-    assert saved.read_text() == "[couchdb]"
+@pytest.mark.parametrize(("mode", "is_ours"), [("false", True), ("true", False), ("nolb", False)])
+def test_a_mode_in_the_values_does_not_get_our_owner(mode: str, is_ours: bool) -> None:
+    objects = render(CLUSTER_CHART, f"config.couchdb.maintenance_mode={mode}")
+    pod = objects["StatefulSet/db-couchdb"]["spec"]["template"]["spec"]
+    assert (OUR_FILE in str(pod["initContainers"])) is is_ours
+    assert ("LOCAL_D" in str(pod["containers"])) is is_ours
 
-    put(volume, "", SHARD)
-    (volume / MAPS).unlink()
-    assert starts_closed(), "peers have created shard files in the emptied folder of a running pod"
+
+def test_the_example_starts_closed_like_the_chart() -> None:
+    (settings,) = (obj for obj in yaml.safe_load_all(EXAMPLE) if obj["kind"] == "ConfigMap")
+    ini = parse_ini(settings["data"]["settings.ini"])
+    assert parse_ini(START_CLOSED.decode()).items() <= ini.items()

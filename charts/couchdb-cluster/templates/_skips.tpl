@@ -29,12 +29,18 @@ The checksums leave out values that do not reach the hooks or the pods, such as 
 contain passwords. `generation` allows for one change of the StatefulSet, because this revision may make one.
 */}}
 {{- $hookInputs := list .root.Chart.Version $values.replicas $values.image $values.couchdbVersion .variables (omit .chart.Values "global") }}
+{{- /*
+After a changed setting, each pod verifies its own node before the rollout goes on, which leaves the join hook nothing
+to do. So we leave `config` out of the pods' checksum, except for the settings that concern the cluster as a whole.
+*/}}
+{{- $_ := unset $wanted.spec.template.metadata.annotations "checksum/config" }}
+{{- $podInputs := list $wanted.spec (pick ($values.config | default dict) "cluster" "admins") (include "couchdb-cluster.uuid" .root) }}
 {{- $receipt := dict
   "revision" (toString $release.Revision)
   "uid" (dig "metadata" "uid" "" $live)
   "generation" (dig "metadata" "generation" 0 $live | add1 | toString)
   "hooks" (toJson $hookInputs | sha256sum)
-  "pods" (toJson $wanted.spec | sha256sum)
+  "pods" (toJson $podInputs | sha256sum)
 }}
 {{- $_ := set $result "receipt" $receipt }}
 
@@ -98,7 +104,7 @@ contain passwords. `generation` allows for one change of the StatefulSet, becaus
   {{- end }}
 
   {{- if and $followsSuccess $isSameStatefulSet $isSettled $keepsImage $hasCredentials (eq $last.hooks $receipt.hooks) }}
-    {{- /* If the pods change, the join hook waits for the rollout, and verifies its result. */}}
+    {{- /* If the pods change in more than a setting, the join hook waits for the rollout, and verifies its result. */}}
     {{- $_ := set $result "hooks" (eq $last.pods $receipt.pods | ternary (list "credentials" "drain" "join") (list "credentials" "drain")) }}
   {{- end }}
 {{- end }}

@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import time
+from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -329,13 +330,23 @@ class Namespace:
         command = ["bash", "-c", script, "bash", *arguments]
         return self.kubectl("exec", pod, "--container=couchdb", "--", *command)
 
-    def kill_couchdb(self, pod: str) -> None:
-        """Kills CouchDB's process, and waits until its restarted container is Ready."""
-        with suppress(AssertionError):  # the script ends with the container
-            self.bash(pod, "kill -9 $(grep -ls beam /proc/[0-9]*/comm | cut -d/ -f3)")
-        wait_until(lambda: f"{pod}/couchdb" in self.restarts(), 120)
-        self.kubectl("wait", "--for=condition=Ready", f"pod/{pod}", "--timeout=120s")
-        self.bash(pod, "until (: </dev/tcp/127.0.0.1/5984); do sleep 1; done")
+    def signal_couchdb(self, pod: str, name: str) -> None:
+        """Sends a signal such as "STOP" to CouchDB's process."""
+        self.bash(pod, "kill -$1 $(grep -ls beam /proc/[0-9]*/comm | cut -d/ -f3)", name)
+
+    def kill_couchdb(self, *pods: str, becomes_ready: bool = True) -> None:
+        """Kills CouchDB's processes, and waits until their restarted containers are Ready, or with
+        ``becomes_ready=False`` until they listen."""
+        before = Counter(self.restarts())
+        for pod in pods:
+            with suppress(AssertionError):  # the script ends with the container
+                self.signal_couchdb(pod, "KILL")
+        containers = {f"{pod}/couchdb" for pod in pods}
+        wait_until(lambda: containers <= (Counter(self.restarts()) - before).keys(), 180)
+        if becomes_ready:
+            self.kubectl("wait", "--for=condition=Ready", "pod", *pods, "--timeout=300s")
+        for pod in pods:
+            self.bash(pod, "until (: </dev/tcp/127.0.0.1/5984); do sleep 1; done")
 
     def assert_sessions_work(self, *pods: str) -> None:
         """Asserts that all pods accept the administrator's session from the first one."""

@@ -1,0 +1,122 @@
+"""When the container ``reopen`` executes ``run``, and how it ends."""
+
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from couchdiscover.reopen import watch
+from couchdiscover.reopen.watch import CLOSED, OPEN, Probe, Trigger, supervise
+
+DOWN = None
+LATER = 5
+"""How many more times the last status is seen."""
+
+
+@pytest.mark.parametrize(
+    ("statuses", "runs"),
+    [
+        pytest.param([OPEN], 0, id="a usual start"),
+        pytest.param([OPEN, "nolb", OPEN], 0, id="a drain that is cancelled"),
+        pytest.param([OPEN, "nolb", DOWN, DOWN, CLOSED, OPEN], 1, id="a drain's restart"),
+        pytest.param([OPEN, DOWN], 0, id="CouchDB stays down"),
+        pytest.param([OPEN, DOWN, OPEN], 1, id="a restart that is open"),
+        pytest.param([OPEN, CLOSED, OPEN], 1, id="a reload"),
+        pytest.param([OPEN, CLOSED, CLOSED, OPEN], 2, id="a reload right after a run"),
+        pytest.param([OPEN, CLOSED], 2, id="the user's mode"),
+        pytest.param([OPEN, *[CLOSED] * 3, DOWN, CLOSED, OPEN], 3, id="a restart in that mode"),
+        pytest.param([CLOSED, OPEN], 1, id="the last run has failed"),
+        pytest.param(["nolb", OPEN], 1, id="the last run has failed halfway"),
+        pytest.param([DOWN, CLOSED, OPEN], 1, id="a restart before our start"),
+        pytest.param([""], 1, id="a login is required"),
+    ],
+)
+def test_the_number_of_runs(statuses: list[str | None], runs: int) -> None:
+    trigger = Trigger(statuses[0])
+    reasons = [trigger.take_reason()]
+    for status in statuses[1:] + statuses[-1:] * LATER:
+        trigger.note(status)
+        reasons.append(trigger.take_reason())
+    assert sum(map(bool, reasons)) == runs
+
+
+def test_a_restart_during_a_run_causes_another() -> None:
+    trigger = Trigger(CLOSED)
+    assert trigger.take_reason()
+    trigger.note(DOWN)
+    trigger.note("nolb")
+    assert trigger.take_reason() == "CouchDB has restarted"
+
+
+@pytest.fixture
+def server() -> Iterator[socket.socket]:
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        listening.settimeout(30)
+        yield listening
+
+
+def answer(server: socket.socket, body: bytes) -> socket.socket:
+    """Answers the first request of the next connection, and returns that connection."""
+    connection, _ = server.accept()
+    connection.recv(4096)
+    connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+    return connection
+
+
+@pytest.mark.parametrize(
+    ("script", "code"),
+    [
+        pytest.param("exit 5", 5, id="a wrong password"),
+        pytest.param("kill -KILL $$", 137, id="a kill"),
+    ],
+)
+def test_a_restart_is_noticed_at_once_and_a_failed_run_ends_the_container(
+    server: socket.socket, monkeypatch: pytest.MonkeyPatch, script: str, code: int
+) -> None:
+    monkeypatch.setattr(watch, "POLL_SECONDS", 60)
+    with ThreadPoolExecutor() as pool:
+        ended = pool.submit(supervise, Probe(server.getsockname()[1]), ["sh", "-c", script])
+        answer(server, b'{"status": "ok"}').close()
+        with answer(server, b"no JSON"):
+            assert ended.result(30) == code
+
+
+class StoppedProbe(Probe):
+    """Finds the node closed, and raises what SIGTERM raises once the file exists."""
+
+    def __init__(self, file: Path) -> None:
+        self.file = file
+
+    def status(self) -> str:
+        return CLOSED
+
+    def has_ended(self, seconds: float) -> bool:
+        if self.file.exists():
+            raise KeyboardInterrupt
+        return False
+
+
+def test_sigterm_reaches_the_run_and_the_container_outlives_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch, "STOP_SECONDS", 0.3)
+    log = tmp_path / "log"
+    script = f"trap 'echo stopped >{log}; exit 143' TERM; : >{log}; while :; do sleep 0.02; done"
+    began = time.monotonic()
+    assert supervise(StoppedProbe(log), ["sh", "-c", script]) == 0
+    assert time.monotonic() - began >= watch.STOP_SECONDS
+    assert log.read_text() == "stopped\n"
+
+
+def test_only_the_standard_library_is_imported() -> None:
+    script = (
+        "import sys; before = {*sys.modules}; import couchdiscover.reopen.__main__; "
+        "print(*{name.partition('.')[0] for name in {*sys.modules} - before})"
+    )
+    imported = subprocess.check_output([sys.executable, "-c", script], text=True).split()
+    assert {*imported} - sys.stdlib_module_names == {"couchdiscover"}
