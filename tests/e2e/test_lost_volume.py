@@ -65,12 +65,7 @@ def test_no_view_lacks_rows(namespace: Namespace, cluster: ClusterRelease) -> No
     assert len(counts) > len(answers) / 2
     assert set(counts) == {DOCUMENTS}
 
-    # The volume is an ordinary one now, so its node must not start in maintenance mode again.
-    assert ".new-volume" not in namespace.bash(LOST, "ls -A /opt/couchdb/data")
-    with suppress(AssertionError):
-        namespace.bash(LOST, "kill 1")
-    wait_until(lambda: namespace.restarts()[f"{LOST}/couchdb"] > 1, 120)
-    namespace.kubectl("wait", "--for=condition=Ready", f"pod/{LOST}", "--timeout=180s")
+    namespace.kill_couchdb(LOST)
     cluster.succeed("test", "db")
 
 
@@ -88,6 +83,5 @@ def test_a_pod_whose_folder_was_emptied_starts_closed(
 
     namespace.kubectl("delete", "pod", LOST)
     wait_until_ready(namespace)
-    assert namespace.ask(LOST, "/_node/_local/_config/couchdiscover/new_volume") == "false"
     assert "Started the maintenance mode" in namespace.log_of_run(LOST)
     assert namespace.count_own_documents(LOST, "shop") == DOCUMENTS

@@ -23,16 +23,17 @@ MODE = "/_node/_local/_config/couchdb/maintenance_mode"
 
 READER = """
 import sys, threading, time, requests
+url, login = f"http://{sys.argv[1]}:5984/{sys.argv[2]}", ("shop", "password-of-the-shop")
 def read(path, count):
     while True:
         try:
-            url = f"http://{sys.argv[1]}:5984/{sys.argv[2]}/{path}"
-            answer = count(requests.get(url, auth=("shop", "password-of-the-shop"), timeout=3).json())
+            answer = count(requests.get(f"{url}/{path}", auth=login, timeout=3).json())
         except (requests.RequestException, KeyError):
             answer = "failed"
         print(f"{answer}\\n", end="", flush=True)
         time.sleep(0.1)
-threading.Thread(target=read, args=["_all_docs?limit=0", lambda body: body["total_rows"] - 1]).start()
+listing = "_all_docs?limit=0", lambda body: body["total_rows"] - 1
+threading.Thread(target=read, args=listing).start()
 read("_design/app/_view/all", lambda body: sum(row["value"] for row in body["rows"]))
 """
 """Prints how many documents a listing and a view have, apart from the design document."""

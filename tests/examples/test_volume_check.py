@@ -116,6 +116,23 @@ def test_a_volume_of_another_user_is_refused(volume: Path) -> None:
     assert "chown -R" in check(volume, Values(), mode=0o555)
 
 
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
+@pytest.mark.parametrize("has_data", [True, False], ids=["with data", "without data"])
+def test_a_full_disk_is_named_and_only_stops_a_node_without_data(
+    volume: Path, has_data: bool
+) -> None:
+    if has_data:
+        put(volume, "")
+    (volume / ".write-test").symlink_to("/dev/full")
+    variables = {"PATH": os.defpath, "VOLUME": str(volume), "DATA": str(volume), "POD": "db-1"}
+    ended = subprocess.run(
+        ["sh", "-c", SCRIPT], env=variables, capture_output=True, text=True, check=False
+    )
+    assert "The disk of db-1 is full" in ended.stdout + ended.stderr
+    assert ended.returncode == (0 if has_data else 1)
+    assert not (volume / ".write-test").is_symlink()
+
+
 @pytest.mark.parametrize("label", ["", "couchdb-0"], ids=["plain", "with --keep-labels"])
 @pytest.mark.parametrize("source", ["chart", "example"])
 def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(

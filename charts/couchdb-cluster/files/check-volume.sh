@@ -26,3 +26,16 @@ for path in "$folder" "$folder/_dbs.couch" "$folder/shards"; do
     refuse "User $(id -u) cannot write to the volume. Kubernetes applies no fsGroup to some kinds, such as hostPath." \
       "Run chown -R $(id -u):$(id -g) on its folder, or set podSecurityContext."
 done
+
+# On a full disk, CouchDB can still serve the files that it has, and `volume replace` may need to read them. So we only
+# refuse a volume without data, on which CouchDB would crash.
+export LC_ALL=C
+failure=$( { head -c 4096 /dev/zero >"$folder/.write-test"; } 2>&1 || true)
+rm -f "$folder/.write-test"
+case $failure in *"No space left"* | *"quota exceeded"*)
+  full="The disk of $POD is full, so its node cannot store the writes that it has missed."
+  full="$full Follow docs/how-to/volumes.md#a-disk-is-full."
+  [ -e "$folder/_dbs.couch" ] || refuse "$full"
+  echo "$full"
+  ;;
+esac
