@@ -11,8 +11,9 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
+from statistics import mean
 
 from tests.benchmarks.measure import Row, row
 from tests.support.cluster.kubectl import IMAGES, Namespace
@@ -22,6 +23,7 @@ from tests.support.waiting import wait_until
 POD, STATEFULSET = "db-couchdb-1", "statefulset/db-couchdb"
 
 OFFICIAL = "the official chart"
+CHANGED_SETTING = "a changed setting"
 
 
 @dataclass(frozen=True)
@@ -74,7 +76,7 @@ TASKS: dict[str, Callable[[Days], None]] = {
     "installation": Days.install,
     "an upgrade without a change": Days.upgrade,
     "a pod is replaced": Days.replace_pod,
-    "a changed setting": Days.change_setting,
+    CHANGED_SETTING: Days.change_setting,
 }
 
 
@@ -96,11 +98,26 @@ def compare(runs: int, official: Path | None) -> list[Row]:
     group = "ordinary days with the chart"
     if not rivals:
         return [row(group, task, seconds(ours, task), "s") for task in TASKS]
-    return [
-        row(group, task, seconds(ours, task), "s", against=rival.title, others=seconds(rival, task))
-        for rival in rivals
-        for task in TASKS
-    ]
+
+    def compared(task: str, rival: Chart) -> Row:
+        values, others = seconds(ours, task), seconds(rival, task)
+        if task != CHANGED_SETTING:
+            return row(group, task, values, "s", against=rival.title, others=others)
+        # The official chart's slow probe makes each restart either short or long, so a median would
+        # show only one of the two. Each turn restarts three pods.
+        means = row(
+            group,
+            task,
+            [mean(values)],
+            "s",
+            against=rival.title,
+            others=[mean(others)],
+            at_most=1.5,
+            note=f"means of {3 * runs} restarts",
+        )
+        return replace(means, runs=tuple(values))
+
+    return [compared(task, rival) for rival in rivals for task in TASKS]
 
 
 def require_cluster() -> None:
