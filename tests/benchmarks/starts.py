@@ -4,6 +4,7 @@ Times are by the wall clock, from the node's first answer. Without another versi
 turns with CouchDB alone, whose time ends when it has brought all documents.
 """
 
+import math
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -13,7 +14,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from couchdiscover.couch.reader import CATCH_UP_RECORD
 from tests.benchmarks.databases import (
     HERE,
     Result,
@@ -28,7 +28,7 @@ from tests.benchmarks.file_copies import DATABASE, Data
 from tests.benchmarks.measure import Row
 from tests.support.running.many_databases import measure
 from tests.support.setups.large_database import MANGO_INDEX, VIEW, pending_changes
-from tests.support.setups.nodes import ask, count_documents, put
+from tests.support.setups.nodes import ask, count_documents
 from tests.support.setups.refills import (
     clone_databases,
     create_viewed,
@@ -155,13 +155,12 @@ def catch_up(turns: Turns, databases: int, home: Path, outages: Sequence[Outage]
 
 def _catch_up(sandbox: Sandbox, names: list[str], outage: Outage, folder: Path | None) -> Start:
     _wait_until_idle(sandbox)
-    behind = random.sample(names, round(outage.share * len(names)))
-    if outage.share < Outage().share:  # a sample would often find none, so an earlier run has
-        put(sandbox, POD, f"/_node/_local/_dbs/{CATCH_UP_RECORD}", {"databases": behind[:1]})
+    behind = random.sample(names, math.ceil(outage.share * len(names)))
     sandbox.stop(POD)
     counts = miss_documents(sandbox, behind, outage.backlog)
     _wait_until_idle(sandbox)
     with writing_to(sandbox, sorted({*names} - {*behind}) if outage.has_writer else []):
+        sandbox.initialize(POD)  # the pod is not Ready, so its run closes the node
         sandbox.replace(POD)
         return _start(sandbox, counts, folder)
 

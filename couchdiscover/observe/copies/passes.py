@@ -9,7 +9,7 @@ CouchDB does not report how far a pass has come, and the push of a complete copy
 before we start the pass, we put a *mark* into the checkpoints of some of the node's files, which
 the next push from that peer removes (``commands/run/repair/apply/passes.py``).
 
-For example, we mark every 25th of the databases db-0001 to db-2000, and the last three. When all
+For example, we mark every 50th of the databases db-0001 to db-2000, and the last three. When all
 marks are gone, each peer has pushed every database up to db-2000. One mark at the end would not do,
 because a pass that was already halfway through could remove it. And if a client has written to
 db-2000, that write could have caused the push, so the pass vouches only for the names before
@@ -34,9 +34,10 @@ from couchdiscover.observe.readers import Readers
 POLLED = 8
 """How many marks we read at once."""
 
-SETTLE_SECONDS = 3.0
-"""How long we wait at least after the last mark is gone. A peer runs ten pushes at once, and shows
-a large one in its backlog only after the first 2,500 changes."""
+SETTLE_SECONDS = 6.0
+"""How long we wait at least after the last mark is gone. A peer runs ten pushes at once, shows a
+large one in its backlog only after the first 2,500 changes, and repeats a failed one after 5 s.
+And if an older pass has removed the later marks, ours could still be between two marks."""
 
 
 class Mark(NamedTuple):
@@ -74,7 +75,6 @@ class Pass(Struct):
     advanced_at: float
     covered: FileSet | None = None
     """The files that all reachable peers have pushed. None until the pass is over."""
-    _settle_seconds: float = SETTLE_SECONDS
     _reached: dict[str, str] = field(default_factory=dict)
     """By peer, the last database whose mark only a pass can have removed."""
     _pending: PendingChanges = field(default_factory=PendingChanges)
@@ -88,12 +88,9 @@ class Pass(Struct):
         while self._drop_removed_marks(readers):
             pass
         now = readers.now()
-        if removed := before - len(self.marks):
-            # An older pass can have removed the later marks, while ours is still on its way from
-            # the last mark that it has removed to the point at which the older one was.
-            between_marks = (now - self.advanced_at) * len(shared) / removed
-            self.advanced_at, self._settle_seconds = now, max(SETTLE_SECONDS, between_marks)
-        is_due = not self.marks and now >= self.advanced_at + self._settle_seconds
+        if len(self.marks) < before:
+            self.advanced_at = now
+        is_due = not self.marks and now >= self.advanced_at + SETTLE_SECONDS
         if is_due and self._pending.read(readers, shared) == 0:
             tails = (_from(self._reached.get(name, ""), files) for name, files in shared.items())
             self.covered = FileSet().union(*shared.values()).difference(*tails)

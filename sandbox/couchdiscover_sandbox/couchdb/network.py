@@ -212,8 +212,13 @@ class Network(Clock):
     def member_changed(self, node: Member, name: str) -> None:
         """Connects and replicates after a document in a node's ``_nodes`` has changed."""
         peer = self.nodes.get(name)
-        if peer is not None and name in node.members and not self.linked(node.name, name):
-            self.join(node, peer)
+        if peer is not None and name in node.members:
+            if not self.linked(node.name, name):
+                self.join(node, peer)
+            # Each node treats a changed document like a new member (mem3_sync_event.erl).
+            if peer is node or self.linked(node.name, name):
+                for source in sorted(self.links.get(name, ())):
+                    self.replication.push_all(self.nodes[source], peer)
         self.later(0.03, lambda: self.spread(node, members=[name]))
 
     # -- replication of members and shard maps

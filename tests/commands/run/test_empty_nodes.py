@@ -30,6 +30,7 @@ from tests.support.setups.nodes import (
 from tests.support.setups.orders import with_replicated_orders
 from tests.support.setups.refills import create_viewed, using_views
 from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.starts import is_open, start_like_the_chart
 from tests.support.waiting import wait_until
 
 POD = "couchdb-2"
@@ -37,23 +38,12 @@ MODE = "/_node/_local/_config/couchdb/maintenance_mode"
 QUICK = "--timeout=3s"
 
 
-def start_like_the_chart(sandbox: Sandbox, pod: str, *, empty: bool = False) -> None:
-    """Replaces a pod by one of our chart, up to the moment in which ``run`` would begin."""
-    sandbox.starts_closed = True
-    sandbox.stop(pod)
-    sandbox.wipe(pod, data=empty)
-    sandbox.initialize(pod)
-    sandbox.start(pod)
-
-
-def is_open(sandbox: Sandbox, pod: str) -> bool:
-    return send_request(sandbox, pod, "/_up").ok
-
-
-def assert_stays_open(sandbox: Sandbox, pod: str) -> None:
-    """Restarts CouchDB before the container ``idle`` has started, when no run is left to help."""
+def assert_opens_again(sandbox: Sandbox, pod: str, *words: str) -> None:
+    """Restarts CouchDB's container, after which the container ``reopen`` executes ``run``."""
     assert is_open(sandbox, pod)
     sandbox.restart(pod)
+    assert not is_open(sandbox, pod)
+    run(sandbox, *words, pod=pod).expect(0)
     assert is_open(sandbox, pod)
 
 
@@ -115,10 +105,8 @@ def finish_start(sandbox: Sandbox) -> None:
     """Repeats ``run`` as Kubernetes does, and checks that the node serves for good."""
     run(sandbox, pod=POD).expect(0)
     assert not serves_empty_copy(sandbox)
-    assert_stays_open(sandbox, POD)
     sandbox.end_initialization(POD)
-    start_like_the_chart(sandbox, POD)
-    assert is_open(sandbox, POD), "an old volume must not start in maintenance mode"
+    assert_opens_again(sandbox, POD)
 
 
 @pytest.mark.slow
@@ -172,10 +160,9 @@ def test_couchdb_restarts_before_each_request_of_a_run(
     for sandbox in restarting_before_each_request(make_sandbox, situation):
         code = run(sandbox, pod=POD).code
         sandbox.intercept = None
-        if code == 0:
-            assert_stays_open(sandbox, POD)
-        else:
-            finish_start(sandbox)
+        # A restart after the last reading leaves the node closed, until `reopen` notices it.
+        assert code != 0 or not serves_empty_copy(sandbox)
+        finish_start(sandbox)
 
 
 # --- new volumes ---
@@ -208,7 +195,7 @@ def test_the_pods_of_a_first_installation_are_up_only_after_it_is_finished(
         assert "maintenance" not in str(ended.json["warnings"])
     assert not too_early
     for pod in sandbox.pods:
-        assert_stays_open(sandbox, pod)
+        assert_opens_again(sandbox, pod)
 
 
 @pytest.mark.parametrize("pod", [POD, None], ids=["in the pod", "in a Job"])
@@ -224,7 +211,7 @@ def test_a_new_pod_is_up_only_when_it_has_the_shard_maps(
     assert "maintenance_mode" not in str(run(sandbox, "check").json["problems"])
     run(sandbox, pod=pod).expect(0)
     assert not too_early
-    assert_stays_open(sandbox, POD)
+    assert_opens_again(sandbox, POD)
 
 
 def test_pods_in_order_are_up_only_when_they_know_the_databases_of_the_first(
@@ -282,7 +269,7 @@ def test_the_first_pod_in_order_starts_without_the_others(make_sandbox: Make) ->
     sandbox = start_in_order(make_sandbox(1, replicas=3))
     start_like_the_chart(sandbox, "couchdb-0", empty=True)
     run(sandbox, pod="couchdb-0").expect(0)
-    assert_stays_open(sandbox, "couchdb-0")
+    assert_opens_again(sandbox, "couchdb-0")
 
 
 def test_a_node_with_its_own_users_starts_while_other_pods_are_pending(make_sandbox: Make) -> None:
@@ -290,7 +277,7 @@ def test_a_node_with_its_own_users_starts_while_other_pods_are_pending(make_sand
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     sandbox.ask("couchdb-0", "PUT", "/_users")
     run(sandbox, QUICK, pod="couchdb-0").expect(0)
-    assert_stays_open(sandbox, "couchdb-0")
+    assert_opens_again(sandbox, "couchdb-0", QUICK)
 
 
 def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox: Make) -> None:
@@ -300,7 +287,7 @@ def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox: Make)
     run(sandbox, QUICK, pod="couchdb-0").expect(4)
     assert not is_open(sandbox, "couchdb-0")
     run(sandbox, "run", "--start-alone", QUICK, pod="couchdb-0").expect(0)
-    assert_stays_open(sandbox, "couchdb-0")
+    assert_opens_again(sandbox, "couchdb-0", "run", "--start-alone", QUICK)
 
 
 def test_a_new_pod_joins_while_a_member_is_down(make_sandbox: Make) -> None:
@@ -309,29 +296,36 @@ def test_a_new_pod_joins_while_a_member_is_down(make_sandbox: Make) -> None:
     start_like_the_chart(sandbox, "couchdb-3", empty=True)
     sandbox.stop("couchdb-1")
     run(sandbox, QUICK, pod="couchdb-3").expect(0)
-    assert_stays_open(sandbox, "couchdb-3")
+    assert_opens_again(sandbox, "couchdb-3")
 
 
-def test_a_node_opens_although_it_cannot_save_its_settings(make_sandbox: Make) -> None:
-    sandbox = scale_up(make_sandbox)
-    sandbox.node(POD).config.write_error = "erofs"
+@pytest.mark.parametrize("situation", SITUATIONS)
+@pytest.mark.parametrize("write_error", ["", "erofs"], ids=["saved", "read-only"])
+def test_a_pod_that_closes_only_a_new_volume_stays_open(
+    make_sandbox: Make, situation: Callable[[Make], Sandbox], write_error: str
+) -> None:
+    """Such a pod has no container that executes ``run`` after a restart of CouchDB."""
+    sandbox = situation(make_sandbox)
+    config = sandbox.node(POD).config
+    config.first_file = {
+        "couchdb": {"maintenance_mode": "true"},
+        "couchdiscover": {"new_volume": "true"},
+    }
+    config.write_error = write_error
+    config.reload()
     run(sandbox, pod=POD).expect(0)
-    sandbox.end_initialization(POD)
-    assert_stays_open(sandbox, POD)
+    assert is_open(sandbox, POD)
+    if not write_error:
+        sandbox.restart(POD)
+        assert is_open(sandbox, POD)
 
 
 # --- a pod never becomes Ready while its node is closed ---
 
 
-def with_marked_old_volume(sandbox: Sandbox, pod: str) -> None:
-    """The pod was replaced after its run had succeeded, but before ``idle`` had started."""
-    sandbox.node(pod).mark_volume(is_new=True)
-    start_like_the_chart(sandbox, pod)
-
-
 def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox: Make) -> None:
     sandbox = with_replicated_orders(make_sandbox)
-    with_marked_old_volume(sandbox, POD)
+    start_like_the_chart(sandbox, POD)
     intercept(sandbox, fail_requests(POD, path=MODE))
     run(sandbox, QUICK, pod=POD).expect(4)
     sandbox.intercept = None
@@ -340,27 +334,28 @@ def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox: Make)
     assert is_open(sandbox, POD)
 
 
-def test_a_closed_member_does_not_become_ready_without_kubernetes(make_sandbox: Make) -> None:
+def test_only_a_verified_volume_is_opened_without_kubernetes(make_sandbox: Make) -> None:
     sandbox = with_replicated_orders(make_sandbox)
-    with_marked_old_volume(sandbox, POD)
+    start_like_the_chart(sandbox, POD)
     intercept(sandbox, fail_requests(API, path="/", status=503))
     login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
     port = {"COUCHDISCOVER_PORT": str(sandbox.address(POD)[1])}
-    run(sandbox, QUICK, pod=POD, **login, **port).expect(4)
-    sandbox.end_initialization(POD)
-    sandbox.restart(POD)
     run(sandbox, QUICK, pod=POD, **login, **port).expect(0)
+    assert is_open(sandbox, POD)
+    start_like_the_chart(sandbox, POD, empty=True)
+    run(sandbox, QUICK, pod=POD, **login, **port).expect(4)
+    assert not is_open(sandbox, POD)
 
 
-def test_a_restored_volume_with_the_mark_is_opened_before_adoption(make_sandbox: Make) -> None:
+def test_a_restored_volume_is_opened_before_adoption(make_sandbox: Make) -> None:
     sandbox = with_replicated_orders(make_sandbox)
     sandbox.rename(namespace="other")
-    with_marked_old_volume(sandbox, POD)
+    start_like_the_chart(sandbox, POD)
     intercept(sandbox, fail_requests(POD, path=MODE))
     run(sandbox, QUICK, pod=POD).expect(4)
     sandbox.intercept = None
     run(sandbox, pod=POD).expect(0)
-    assert_stays_open(sandbox, POD)
+    assert_opens_again(sandbox, POD)
 
 
 # --- lost volumes ---
@@ -412,7 +407,7 @@ def test_a_job_refills_a_lost_volume_whose_pod_does_not(
     sandbox.resume_replication(POD)
     run(sandbox, *words).expect(0)
     assert not serves_empty_copy(sandbox)
-    assert_stays_open(sandbox, POD)
+    assert_opens_again(sandbox, POD)
 
 
 def test_a_job_that_does_not_wait_for_copies_leaves_a_lost_volume_to_its_pod(
@@ -449,18 +444,18 @@ def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox:
     sandbox = lost_volume(make_sandbox)
     sandbox.pause_replication(POD)
     run(sandbox, "run", "--no-wait-for-copies", QUICK, pod=POD).expect(0)
-    assert_stays_open(sandbox, POD)
+    assert_opens_again(sandbox, POD, "run", "--no-wait-for-copies", QUICK)
 
 
-def replaced_after_its_run(make: Make) -> Sandbox:
+def restarted(make: Make) -> Sandbox:
     sandbox = with_replicated_orders(make)
-    with_marked_old_volume(sandbox, POD)
+    start_like_the_chart(sandbox, POD)
     return sandbox
 
 
 @pytest.mark.parametrize(
     ("situation", "status"),
-    [(scale_up, "not joined"), (lost_volume, "refilling"), (replaced_after_its_run, "not ready")],
+    [(scale_up, "not joined"), (lost_volume, "refilling"), (restarted, "catching up")],
 )
 def test_check_does_not_take_the_mode_for_the_operators(
     make_sandbox: Make, situation: Callable[[Make], Sandbox], status: str
@@ -498,7 +493,7 @@ def test_real_nodes_never_serve_a_lost_volume(real_sandbox: Make) -> None:
         wait_until(lambda: is_open(sandbox, POD), 600)
         assert send_request(sandbox, POD, "/_users", "PUT").status_code == 412
         running.wait().expect(0)
-        assert_stays_open(sandbox, POD)
+        assert_opens_again(sandbox, POD)
     assert clients.reads > 0
     assert clients.wrong == []
     assert ask(sandbox, POD, "/_node/_local/_dbs/_users?conflicts=true") == users

@@ -1,7 +1,7 @@
 """Guards against a pod start that is slow, or that overlooks outdated copies, at scale.
 
-With many databases, a starting pod begins by reading a sample of its copies. The start must be
-quick if no copy is behind, and thorough if one is.
+With many databases, a run begins by reading a sample of the copies. Unless its pod is starting, it
+must be quick if no copy is behind, and thorough if one is.
 """
 
 import pytest
@@ -9,7 +9,7 @@ import pytest
 from couchdiscover.observe.copies import search
 from couchdiscover_sandbox.http import Request
 from tests.support.running.processes import Result
-from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import write
 from tests.support.setups.nodes import Make, has_equal_copies, intercept, put
 from tests.support.setups.sandbox import Sandbox
@@ -87,42 +87,6 @@ def test_a_search_that_advances_outlasts_the_timeout(sandbox: Sandbox) -> None:
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=2)
     assert run(sandbox, "--timeout=60s", pod=POD).expect(0).json["not_checked"] == []
-
-
-@pytest.mark.parametrize("pod", [POD, None])
-@pytest.mark.slow
-def test_a_copy_that_was_found_behind_stays_behind(sandbox: Sandbox, pod: str | None) -> None:
-    """Kubernetes repeats the container. A new sample can miss the one copy that is behind."""
-    sandbox.stop(POD)
-    for database in DATABASES:
-        write(sandbox, database, [0, 1] if database == "db07" else [0])
-    sandbox.pause_replication(POD)
-    sandbox.start(POD)
-
-    def bring_one_document_each() -> None:
-        sandbox.resume_replication(POD)
-        sandbox.pause_replication(POD, documents=1)
-
-    call_after_requests(sandbox, "/_sync_shards", bring_one_document_each, 0)
-    assert [run(sandbox, "--timeout=2s", pod=pod).code for _ in range(5)] == [4] * 5
-    assert run(sandbox, "check").reason == "copies_incomplete"
-    sandbox.resume_replication(POD)
-    sandbox.replace(POD)  # the catch-up record is on the volume
-    assert run(sandbox, pod=pod).json["not_checked"] == []
-    again = run(sandbox, pod=pod)
-    assert "outside the sample" in again.last_line
-    assert again.written == set()
-
-
-def test_the_search_is_short_if_no_other_pod_is_ready(sandbox: Sandbox) -> None:
-    miss_a_write_in_each(sandbox)
-    for pod in sandbox.existing.values():
-        pod.initializing = True
-    sandbox.publish()
-    bring_writes_when_told(sandbox, seconds_a_read=1)
-    ended = run(sandbox, pod=POD)
-    ended.expect(0, "outside the sample")
-    assert "no time was left to read all others" in str(ended.json["warnings"])
 
 
 @pytest.mark.slow

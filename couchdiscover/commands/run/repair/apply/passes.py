@@ -10,9 +10,9 @@ from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.copies.passes import Mark, Pass, shared_files
 from couchdiscover.observe.readers import Readers
 
-MARKS, FEWEST_BETWEEN_MARKS, MARKS_AT_END = 100, 25, 3
-"""How many databases of each peer get a mark at most, how far apart they are at least, and how many
-of the last ones get one too. Each mark costs about six requests."""
+BETWEEN_MARKS, MARKS_AT_END = 50, 3
+"""Every so many databases get a mark, and so do the last few. Each mark costs about six requests,
+and a pass should need much less than ``SETTLE_SECONDS`` from one to the next."""
 
 
 def start_pass(readers: Readers, target: str) -> Pass:
@@ -23,8 +23,9 @@ def start_pass(readers: Readers, target: str) -> Pass:
     observation, transfers = readers.observation, list[Transfer]()
     for peer, files in shared_files(readers, target).items():
         names = files.databases
-        spread = names[:: max(FEWEST_BETWEEN_MARKS, len(names) // MARKS)]
-        chosen = (files.of_database(name)[0] for name in {*spread, *names[-MARKS_AT_END:]})
+        chosen = (
+            files.of_database(name)[0] for name in {*names[::BETWEEN_MARKS], *names[-MARKS_AT_END:]}
+        )
         transfers += [Transfer(Copy(peer, file), Copy(target, file)) for file in chosen]
     infos = readers.ask_copies((copy for each in transfers for copy in each), NodeReader.file_info)
     wanted = [

@@ -1,0 +1,271 @@
+"""A starting node with many databases is opened only after CouchDB's passes over all of them.
+
+What could go wrong: we mistake a client's write or an older pass for the end, overlook a large push
+that is still running, wait for a pass that never comes, trust a pass that could not repair
+``_security``, or damage the checkpoints that we mark.
+"""
+
+import itertools
+from collections.abc import Callable, Sequence
+
+import pytest
+
+from couchdiscover.commands.run.repair.apply import passes
+from couchdiscover.observe.copies import search
+from couchdiscover_sandbox.http import Request
+from tests.support.checks.guard import Guard
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run, start
+from tests.support.running.scheduler import KILLED, Scheduler, run_together
+from tests.support.setups.documents import ANN_ONLY, of_copies, write
+from tests.support.setups.nodes import Make, ask, fail_requests, intercept, put
+from tests.support.setups.orders import FIRST, POD, file_on
+from tests.support.setups.refills import clone_databases, find_behind, miss_documents, writing_to
+from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.starts import is_open, start_like_the_chart
+from tests.support.waiting import wait_until
+
+NAMES = [f"db{number:02}" for number in range(40)]
+LAST = NAMES[-1]
+BY_PASS = "that CouchDB has synchronized by itself"
+
+
+@pytest.fixture
+def _few_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "SAMPLE", 2)
+    monkeypatch.setattr(passes, "BETWEEN_MARKS", 4)
+
+
+simulated = pytest.mark.usefixtures("_few_are_many")
+
+
+def with_databases(make: Make, nodes: int = 3, names: Sequence[str] = NAMES) -> Sandbox:
+    """A pass needs 40 s for all ``NAMES``."""
+    sandbox = form_cluster(make(nodes, pace=1.0))
+    for name in names:
+        sandbox.ask(FIRST, "PUT", f"/{name}?q=1")
+        write(sandbox, name, [100])
+    sandbox.network.skip(60)
+    sandbox.network.replication.sync_rate = 1
+    return sandbox
+
+
+def miss(sandbox: Sandbox, writes: Sequence[str], permissions: Sequence[str] = ()) -> Sandbox:
+    sandbox.stop(POD)
+    for name in writes:
+        write(sandbox, name, [0])
+    for name in permissions:
+        put(sandbox, FIRST, f"/{name}/_security", ANN_ONLY)
+    sandbox.network.skip(10)
+    return sandbox
+
+
+def assert_nobody_reads_too_early(
+    sandbox: Sandbox, writes: Sequence[str], permissions: Sequence[str]
+) -> None:
+    mode = sandbox.node(POD).maintenance
+    for name in writes if mode != "true" else ():
+        assert "d0" in file_on(sandbox, POD, name).docs, name
+    for name in permissions if mode not in ("true", "nolb") else ():
+        assert file_on(sandbox, POD, name).settings.get("_security") == ANN_ONLY, name
+
+
+def come_back(
+    sandbox: Sandbox,
+    writes: Sequence[str],
+    permissions: Sequence[str] = (),
+    *words: str,
+    pod: str | None = POD,
+    meanwhile: Callable[[Request], object] = lambda _: None,
+) -> Result:
+    """Starts the pod, and checks at each request what peers and clients could read from it."""
+    early = list[AssertionError]()
+
+    def look(_: str, request: Request) -> None:
+        meanwhile(request)
+        try:
+            assert_nobody_reads_too_early(sandbox, writes, permissions)
+        except AssertionError as error:
+            early.append(error)
+
+    start_like_the_chart(sandbox, POD)
+    intercept(sandbox, look)
+    ended = run(sandbox, *words, pod=pod).expect(0)
+    assert not early
+    assert is_open(sandbox, POD)
+    assert_nobody_reads_too_early(sandbox, writes, permissions)
+    return ended
+
+
+def starts_pass(request: Request) -> bool:
+    return request.is_write and "/_nodes/" in request.path
+
+
+@simulated
+@pytest.mark.parametrize("pod", [POD, pytest.param(None, marks=pytest.mark.slow)])
+def test_one_database_that_is_behind_keeps_the_node_closed(
+    make_sandbox: Make, pod: str | None
+) -> None:
+    names = NAMES[:20]
+    sandbox = miss(with_databases(make_sandbox, names=names), ["db15"], ["db14"])
+    ended = come_back(sandbox, ["db15"], ["db14"], pod=pod).expect(0, BY_PASS)
+    modes = [kind for kind in ended.step_kinds if kind.endswith("_node")]
+    assert modes == ["sync_node", "admit_new_node", "sync_node", "open_new_node"]
+    assert "sync_shards" not in ended.step_kinds
+
+
+@simulated
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize(
+    "cause", ["write before", "writes to all marks", "another run", "old pass"]
+)
+def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> None:
+    sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
+    marked = [*NAMES[2::4], *NAMES[-3:]]  # the system databases come first
+
+    def disturb(request: Request) -> None:
+        if not starts_pass(request):
+            return
+        for name in {"another run": [LAST], "old pass": NAMES[28:]}.get(cause, ()):
+            sandbox.ask(FIRST, "POST", f"/{name}/_sync_shards")
+        for name in marked if cause == "writes to all marks" else ():
+            write(sandbox, name, [next(numbers)])
+
+    numbers = itertools.count(1000)
+    if cause == "write before":
+        write(sandbox, LAST, [1])
+    come_back(sandbox, ["db27"], ["db23"], meanwhile=disturb)
+
+
+@simulated
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_a_large_push_is_awaited_and_is_progress(make_sandbox: Make) -> None:
+    sandbox = miss(with_databases(make_sandbox), [])
+    write(sandbox, "db21", [*range(101, 200), 0])
+    sandbox.network.skip(10)
+    sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 1, 1
+    come_back(sandbox, ["db21"], [], "--timeout=60s").expect(0, BY_PASS)
+
+
+@simulated
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize("case", ["never comes", "cannot start", "cannot mark", "--all-copies"])
+def test_without_a_pass_everything_is_read_and_repaired(make_sandbox: Make, case: str) -> None:
+    sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
+    sandbox.network.replication.sync_rate = 1e-6
+    start_like_the_chart(sandbox, POD)
+    if case == "cannot start":
+        intercept(sandbox, fail_requests(FIRST, path="/_nodes/couchdb"))
+    elif case == "cannot mark":
+        intercept(sandbox, fail_requests(POD, path="/_local/shard-sync-"))
+    ended = run(sandbox, *([case] if case.startswith("-") else []), pod=POD).expect(0)
+    assert ended.json["not_checked"] == []
+    assert_nobody_reads_too_early(sandbox, ["db27"], ["db23"])
+
+
+@simulated
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize("event", ["the node restarts", "a peer restarts", "a peer stops"])
+def test_a_node_goes_away_during_a_pass(make_sandbox: Make, event: str) -> None:
+    sandbox = miss(with_databases(make_sandbox), ["db27"])
+
+    def happen() -> None:
+        sandbox.node(POD if event == "the node restarts" else "couchdb-1").stop()
+        if event == "the node restarts":
+            sandbox.ask(FIRST, "PUT", "/db05/d0", {})
+        if event != "a peer stops":
+            sandbox.node(POD if event == "the node restarts" else "couchdb-1").start()
+
+    events, due_at = [happen], sandbox.network.now() + 20
+
+    def act(_: Request) -> None:
+        if events and sandbox.network.now() >= due_at:
+            events.pop()()
+
+    writes = ["db27", "db05"] if event == "the node restarts" else ["db27"]
+    come_back(sandbox, writes, meanwhile=act)
+
+
+@simulated
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_all_pods_start_at_once(make_sandbox: Make) -> None:
+    sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
+    for pod in sandbox.pods:
+        sandbox.stop(pod)
+    for pod in sandbox.pods:
+        start_like_the_chart(sandbox, pod)
+    early = list[bool]()
+
+    def look(*_: object) -> None:
+        is_outdated = file_on(sandbox, POD, "db23").settings.get("_security") != ANN_ONLY
+        early.append(is_outdated and sandbox.node(POD).maintenance == "false")
+
+    intercept(sandbox, look)
+    for ended in run_together(sandbox, sandbox.pods):
+        ended.expect(0, BY_PASS)
+    assert not any(early)
+    assert all(is_open(sandbox, pod) for pod in sandbox.pods)
+
+
+@simulated
+@pytest.mark.slow
+def test_a_node_whose_peers_are_down_needs_no_pass(make_sandbox: Make) -> None:
+    sandbox = with_databases(make_sandbox)
+    for pod in sandbox.pods:
+        sandbox.stop(pod)
+    ended = come_back(sandbox, [])
+    assert "sync_node" not in ended.step_kinds
+
+
+@simulated
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_a_run_is_killed_after_each_write(make_sandbox: Make) -> None:
+    for writes in itertools.count():
+        sandbox = miss(with_databases(make_sandbox, names=NAMES[:8]), ["db03"], ["db01"])
+        start_like_the_chart(sandbox, POD)
+        guard = Guard(sandbox)
+        with Scheduler(sandbox) as scheduler:
+            code = scheduler.wait(scheduler.start(pod=POD, writes=writes)).code
+        assert_nobody_reads_too_early(sandbox, ["db03"], ["db01"])
+        run(sandbox, pod=POD).expect(0)
+        assert is_open(sandbox, POD), writes
+        assert_nobody_reads_too_early(sandbox, ["db03"], ["db01"])
+        assert guard.harmful == [], writes
+        sandbox.close()
+        if code != KILLED:
+            break
+
+
+@pytest.mark.slow
+@pytest.mark.release
+@pytest.mark.timeout(1200)
+def test_the_passes_on_real_nodes_with_a_writer(real_sandbox: Make) -> None:
+    """One push at a time makes a pass slow enough for an early opening to show."""
+    ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_concurrency": "1"}}
+    sandbox = form_cluster(real_sandbox(3, ini=ini))
+    names = clone_databases(sandbox, 400, ranges=2, documents=8)
+    changes = f"/{names[-2]}/_changes"
+    position = ask(sandbox, POD, changes)["last_seq"]
+    sandbox.stop(POD)
+    counts = miss_documents(sandbox, names[-10:-4:2], backlog=6000)
+    revoked = names[-40:-10:10]
+    for name in revoked:
+        put(sandbox, FIRST, f"/{name}/_security", ANN_ONLY)
+    with writing_to(sandbox, names[1::2]):
+        start_like_the_chart(sandbox, POD)
+        running = start(sandbox, "--timeout=30m", pod=POD)
+        mode = "/_node/_local/_config/couchdb/maintenance_mode"
+        wait_until(lambda: ask(sandbox, POD, mode) != "true" or running.poll() is not None, 900)
+        assert find_behind(sandbox, POD, counts) == []
+        wait_until(lambda: is_open(sandbox, POD) or running.poll() is not None, 900)
+        for name in revoked:
+            assert of_copies(sandbox, name, "_security") == [ANN_ONLY] * 6
+        running.wait().expect(0, BY_PASS)
+    sandbox.stop(FIRST)
+    assert ask(sandbox, POD, f"{changes}?since={position}")["results"] == [], "the feed rewinds"
