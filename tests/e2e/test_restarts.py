@@ -69,7 +69,7 @@ class Installed:
     def write_without(self, pod: str, database: str) -> None:
         """Leaves the pod's CouchDB frozen."""
         self.namespace.signal_couchdb(pod, "STOP")
-        path, body = f"/{database}/_bulk_docs", {"docs": [{}] * DOCUMENTS}
+        path, body = f"/{database}/_bulk_docs", {"docs": [{"missed": True}] * DOCUMENTS}
         written = self.namespace.ask_with_curl(self.pods[0], path, "POST", body)
         assert sum(row.get("ok", 0) for row in written) == DOCUMENTS
 

@@ -152,7 +152,8 @@ def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(
 def test_every_start_is_closed_unless_the_user_has_saved_a_mode(tmp_path: Path) -> None:
     def prepared_file() -> bytes:
         script = CLUSTER_CHART / "files" / "start-closed.sh"
-        subprocess.run(["sh", script], env={"PATH": os.defpath, "LOCAL_D": tmp_path}, check=True)
+        variables = {"PATH": os.defpath, "LOCAL_D": str(tmp_path)}
+        subprocess.run(["sh", script], env=variables, check=True)
         return (tmp_path / OUR_FILE).read_bytes()
 
     assert prepared_file() == START_CLOSED
