@@ -6,7 +6,8 @@ tests/support/histories/generator.py.
 
 import pytest
 
-from couchdiscover.commands.run import blocking, plan
+from couchdiscover.commands.run import blocking, opening, plan
+from couchdiscover.commands.run.repair.steps import AdmitNode
 from couchdiscover.engine.verdicts import Stage
 from tests.support.checks.guard import DRAWS, random_for
 from tests.support.histories.generator import HISTORIES
@@ -144,6 +145,36 @@ FOUND = {
 @pytest.mark.in_ci
 def test_a_history_that_has_failed_before(case: str) -> None:
     HISTORIES.play(FOUND[case])
+
+
+WITH_THE_CHART = {
+    "a restarted container": "write 0 a; age; restart 1; settle",
+    "all pods restart": "write 0 a; age; evict 1; delete all; settle",
+    "a restart while the peers are down": "write 0 a; age; stop 0; evict 2; restart 1; settle",
+    "a restart in a partition": "write 0 a; age; separate 1; restart 1; settle",
+    "a restart beside a lost volume": "write 0 a; age; stop 0; lose 1; restart 2; settle",
+    "a restart during a password rotation": "write 0 a; set password=2; restart 0; settle",
+    "restored volumes": "write 0 a; restore; restart 1; repair",
+    "the user's modes": "write 0 a; maintain 1 true; maintain 2 nolb; restart 1; settle",
+}
+"""Histories of pods that start closed."""
+
+
+@pytest.mark.parametrize("case", WITH_THE_CHART)
+@pytest.mark.in_ci
+def test_pods_that_start_closed_all_become_ready(case: str) -> None:
+    with HISTORIES.after(f"closed=1: {WITH_THE_CHART[case]}") as actions:
+        assert actions.cluster.ready_pods == actions.cluster.pods
+
+
+def test_the_referee_notices_a_node_that_is_admitted_too_early(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with HISTORIES.after("closed=1: write 0 a") as actions:
+        actions.cluster.pause_replication("couchdb-1")
+        monkeypatch.setattr(opening, "_decide", lambda _, node: AdmitNode(node.pod))
+        with pytest.raises(AssertionError, match="admits a node too early"):
+            actions.play("restart 1")
 
 
 @pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))

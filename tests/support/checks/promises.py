@@ -10,6 +10,7 @@ has reported as verified:
 * each database from before the command can be opened, but no deleted database;
 * the node's copies contain each document from before the command, and on a new volume also the
   local documents and the settings of the other copies;
+* a starting node has the ``_security`` of most copies;
 * a session from another verified node is accepted.
 
 ``move_promises.py`` adds the promises of a move. With any exit code, the command must not have
@@ -18,7 +19,7 @@ removed a member whose name is still in a purge checkpoint (``purges.py``).
 The check inspects the simulator's volumes, and trusts nothing that the program has read. A broken
 promise is a *breach*. It fails the test unless the command's result contains an *excuse*: a
 warning, or a statement that something was not checked. An excuse covers only the pods, databases or
-files that it lists.
+files that it lists. A sample excuses nothing on a starting node.
 """
 
 import json
@@ -54,7 +55,8 @@ class Promise(Flag):
     PURGE_LIMIT = auto()
     OTHER_SETTINGS = auto()
     SETTINGS = SECURITY | PURGE_LIMIT | OTHER_SETTINGS
-    """A new volume has the settings and local documents of the other copies."""
+    """A new volume has the settings and local documents of the other copies, and any starting node
+    has the ``_security`` of most copies."""
     IN_SERVICE = auto()
     """The node's ``maintenance_mode`` is neither ``true`` nor ``nolb``."""
     SESSIONS = auto()
@@ -160,7 +162,7 @@ class Claims:
     excuses: Sequence[Excuse]
     unchecked_copies: int
     """How many copies the command has not compared. The output does not list them, so up to this
-    many copies may lack documents."""
+    many copies may lack documents, on the nodes that were not starting."""
 
     def is_excused(self, breach: Breach, pod: str) -> bool:
         """Whether the user was told of a breach on a pod."""
@@ -235,6 +237,7 @@ class Promises:
             sandbox.network.settle()
             nodes = sandbox.network.nodes.items()
             self._before = {name: _Content.of(node.volume) for name, node in nodes}
+            self._starting = {pod for pod in self._nodes if self._is_starting(pod)}
             self._before_removal = BeforeRemoval(self._nodes.values())
             can_move = not MOVING_COMMANDS.isdisjoint(words) and sandbox.pods
             self._before_move = BeforeMove(sandbox.node(sandbox.pods[0])) if can_move else None
@@ -242,6 +245,12 @@ class Promises:
     @property
     def _nodes(self) -> dict[str, Node]:
         return {pod: self._sandbox.node(pod) for pod in self._sandbox.nodes}
+
+    def _is_starting(self, pod: str) -> bool:
+        """Whether clients are kept from a pod until this command has checked it."""
+        is_held_back = pod == self._own_pod and self._sandbox.existing[pod].initializing
+        owner = self._sandbox.node(pod).config.get("couchdiscover", "maintenance")
+        return is_held_back or owner in ("start", "join")
 
     def check(self, result: Result, excuses: Sequence[Excuse] = ()) -> Result:
         """Returns the result. Raises AssertionError if it promises what a client would not get."""
@@ -265,17 +274,18 @@ class Promises:
                 _verified[node] = _identity(node)
         incomplete = list[str]()
         for pod, node in nodes.items():
-            for breach in self._find_breaches(node, claims):
+            is_starting = pod in self._starting
+            for breach in self._find_breaches(node, claims, is_starting=is_starting):
                 if claims.is_excused(breach, pod):
                     continue
-                if breach.promise is Promise.DOCUMENTS:
+                if breach.promise is Promise.DOCUMENTS and not is_starting:
                     incomplete.append(f"{pod} {breach.text}")
                 else:
                     yield f"{pod} {breach.text}"
         if len(incomplete) > claims.unchecked_copies:
             yield from incomplete
 
-    def _find_breaches(self, node: Node, claims: Claims) -> Iterator[Breach]:
+    def _find_breaches(self, node: Node, claims: Claims, *, is_starting: bool) -> Iterator[Breach]:
         sources = self._sources(node, claims)
         maps = _merged_maps(sources)
         yield from _find_wrong_maps(node, maps)
@@ -284,6 +294,7 @@ class Promises:
         yield from _find_out_of_service(node, maps)
         yield from _find_incomplete(node, maps, sources)
         yield from _find_unequal(node, sources)
+        yield from _find_outvoted(node, sources) if is_starting else ()
         yield from self._find_refused_sessions(node, claims)
 
     def _sources(self, node: Node, claims: Claims) -> dict[str, _Content]:
@@ -406,6 +417,30 @@ def _find_unequal(node: Node, sources: Mapping[str, _Content]) -> Iterator[Breac
                 if own and is_agreed and _settings_of(own).get(name) != value:
                     promise = PROMISE_OF_SETTING.get(name, Promise.OTHER_SETTINGS)
                     yield Breach(promise, f"lacks {name} in {path}", [shard_map.name, path])
+
+
+def _find_outvoted(node: Node, sources: Mapping[str, _Content]) -> Iterator[Breach]:
+    """Yields a breach for each copy that lacks the ``_security`` which most copies of its database
+    have had both before and after the command."""
+    for shard_map in node.volume.maps():
+        copies = [
+            (name, shard_map.path(range_))
+            for range_, names in shard_map.by_range.items()
+            for name in names
+        ]
+        votes = [
+            before["_security"]
+            for name, path in copies
+            if name in sources and (before := sources[name].settings.get(path))
+            if (file := sources[name].volume.shards.get(path))
+            if _settings_of(file)["_security"] == before["_security"]
+        ]
+        agreed = next((vote for vote in votes if 2 * votes.count(vote) > len(copies)), None)
+        for name, path in copies if agreed is not None else ():
+            own = node.volume.shards.get(path) if name == node.name else None
+            if own and _settings_of(own)["_security"] != agreed:
+                text = f"lacks the _security of most copies in {path}"
+                yield Breach(Promise.SECURITY, text, [shard_map.name, path])
 
 
 def _purged(node: Node, shard_map: ShardMap, range_: str) -> set[str]:

@@ -82,11 +82,14 @@ class Actions:
         return self.referee.run_in_pod(pod, seconds)
 
     def _after_removal(self, pod: str) -> None:
-        """Writes a document while a pod is gone, because applications do not pause for that."""
         self.referee.logs.pop(pod, None)
         nodes = map(self.cluster.node, self.cluster.existing)
         if self.cluster.template.single and any(len(node.members) > 1 for node in nodes):
             self.limits.add(Limit.SINGLE_NODE_MEMBER)
+        self._write_meanwhile()
+
+    def _write_meanwhile(self) -> None:
+        """Writes a document while a pod is down, because applications do not pause for that."""
         for other in self.cluster.ready_pods[:1]:
             self.clients.write(other, "a")
 
@@ -190,9 +193,11 @@ class Actions:
         self.cluster.evict(pod_of(number))
 
     def restart(self, number: str) -> None:
-        """Restarts CouchDB's container."""
-        if self.cluster.is_running(pod_of(number)):
-            self.cluster.restart_container(pod_of(number))
+        """Restarts CouchDB's container, which misses a write."""
+        if self.cluster.is_running(pod := pod_of(number)):
+            self.cluster.stop(pod)
+            self._write_meanwhile()
+            self.cluster.restart_container(pod)
 
     def stop(self, number: str) -> None:
         """CouchDB crashes, and stays down until the next ``wait``."""
@@ -272,6 +277,24 @@ class Actions:
         if self.cluster.is_running(pod) and pod_of(other) in nodes:
             self.clients.delete_member(pod, nodes[pod_of(other)].name)
             self.limits.add(Limit.EDITED_MEMBERS)
+
+    def maintain(self, number: str, mode: str) -> None:
+        """Sets a maintenance mode for a while, which neither a Job nor ``reopen`` may end."""
+        cluster, pod = self.cluster, pod_of(number)
+        if pod not in cluster.ready_pods or not cluster.templates[pod].starts_closed:
+            return
+        node, path = cluster.node(pod), "/_node/_local/_config/couchdb/maintenance_mode"
+        self.clients.ask(pod, "PUT", path, mode)
+        node.config.first_file = {}  # as couchdiscover/reopen/ini.py does
+        for restarts in (False, True):
+            if restarts:
+                cluster.restart_container(pod)
+            cluster.publish()
+            for place in (pod, None):
+                result = self.referee.command("run", place)
+                self.referee.expect(node.maintenance == mode, "ends the user's mode", result)
+        self.clients.ask(pod, "DELETE", path)
+        node.start_closed()
 
     # --- the operator runs couchdiscover ---
 
@@ -407,7 +430,8 @@ class Actions:
         """Applies a correct manifest, and checks that the advice then leads to a healthy
         cluster."""
         template = self.cluster.template
-        kept = {name: getattr(template, name) for name in ("init", "hook", "peruser", "password")}
+        names = "init", "hook", "closed", "peruser", "password"
+        kept = {name: getattr(template, name) for name in names}
         self._apply(Template(**kept), self._most_replicas)
         for pod in self.cluster.unready_pods:  # Kubernetes does not replace these
             self.cluster.remove(pod)

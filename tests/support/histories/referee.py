@@ -2,9 +2,9 @@
 
 A random history has no expected output to compare with, so we check rules that hold for all
 histories. A command must not send a harmful write (see ``guard.py``), or hide documents that
-clients could read before. After exit code 0, the pods must also form one cluster that serves all
-stored documents, and an immediate second ``run`` must change nothing, unless the first one said
-that it left work undone.
+clients could read before, or let peers read a restarted node too early (``admissions.py``). After
+exit code 0, the pods must also form one cluster that serves all stored documents, and an immediate
+second ``run`` must change nothing, unless the first one said that it left work undone.
 
 The documented limitations in ``limits.py`` are the exceptions. For example, a pod may become Ready
 without some documents if its output warns that it could not verify its copies.
@@ -15,6 +15,7 @@ import re
 from contextlib import AbstractContextManager, nullcontext
 from unittest.mock import patch
 
+from tests.support.checks.admissions import Admissions
 from tests.support.checks.guard import Guard
 from tests.support.checks.promises import Promises
 from tests.support.histories.clients import DATABASES, Clients
@@ -43,8 +44,9 @@ class Referee:
 
     def __init__(self, cluster: Cluster, clients: Clients) -> None:
         self._cluster, self._clients = cluster, clients
+        self._admissions = Admissions(cluster)
         self.logs = dict[str, Result]()
-        """The result of the last initContainer or hook in each pod."""
+        """The result of the last run of the initContainer, the hook or ``reopen`` in each pod."""
         self.last: Result | None = None
         """The last result that the operator has seen."""
         self.limits = set[Limit]()
@@ -52,7 +54,7 @@ class Referee:
         claims."""
 
     def run_in_pod(self, pod: str, seconds: float = math.inf) -> bool:
-        """Runs the initContainer or the hook. Returns whether it has succeeded."""
+        """Runs the initContainer, the hook or ``reopen``. Returns whether it has succeeded."""
         result = self.logs[pod] = self.command("run", pod, seconds)
         has_succeeded = self._cluster.end_run(pod, result.code)
         self._judge(result, pod)
@@ -72,7 +74,7 @@ class Referee:
         """
         cluster, clients = self._cluster, self._clients
         served = {other: clients.served(other) for other in cluster.ready_pods}
-        guard = Guard(cluster)
+        guard = Guard(cluster, self._admissions)
         with self._excused_sessions(), cluster.short_waits(seconds):
             result = run(cluster, command, pod=pod, **self._variables(pod))
         cluster.intercept = None
@@ -80,6 +82,8 @@ class Referee:
         self.last = result
         print(f"  {command} in {pod or 'a Job'}: {result.code} {said(result)} {result.steps}")  # noqa: T201
         self.expect(not guard.harmful, "harmful write", result, detail=str(guard.harmful))
+        early = self._admissions.faults
+        self.expect(not early, "admits a node too early", result, detail=str(early))
         for other in served.keys() & cluster.ready_pods if result.changed else ():
             if not served[other] <= clients.served(other):
                 cluster.network.skip(60)  # CouchDB could just be filling an empty copy

@@ -926,10 +926,9 @@ def a_run_that_was_killed_during_a_refill(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("node_closed", (0, 0, 3, 4))
-def a_pod_that_was_replaced_right_after_its_first_run(make: Make) -> Iterator[Sandbox]:
+def a_node_that_has_restarted_closed(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
-    sandbox.node("couchdb-1").mark_volume(is_new=True)
-    sandbox.starts_closed = True
+    sandbox.node("couchdb-1").start_closed()
     sandbox.restart("couchdb-1")
     pass_time(sandbox)
     yield sandbox

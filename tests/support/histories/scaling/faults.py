@@ -19,6 +19,7 @@ class Fault(StrEnum):
     LOCAL_DOCUMENT_LOST = "a local document is lost"
     SETTING_LOST = "a setting of a database is lost"
     READY_OUTSIDE = "a Ready pod is not a member"
+    READ_TOO_EARLY = "peers can read a restarted node that lacks documents"
     POD_STAYS_OUT = "a pod does not start"
     ENDLESS = "a command does not end"
     REPEAT_FAILS = "a repeated drain fails"
