@@ -5,6 +5,7 @@ ledger of writes and its excuses (documented exceptions) need no nodes, and are 
 """
 
 import math
+from dataclasses import replace
 
 import pytest
 
@@ -14,7 +15,9 @@ from tests.support.bad_days.limits import (
     Absence,
     Finding,
     Limit,
+    WrongCount,
     excuse_at_start,
+    excuse_of_count,
     excuse_of_warning,
     lasting_excuse,
 )
@@ -112,6 +115,42 @@ def test_a_missing_write_is_excused_only_if_all_of_its_copies_can_be_out_of_reac
     assert excuse_at_start(recent, {PEER, WITHOUT_COPY}, SETTLED) is None
     assert excuse_at_start(old, {OWN, PEER}, SETTLED) is None
     assert excuse_at_start(old, {OWN, PEER, OTHER_PEER}, SETTLED) is Limit.PEERS_DOWN
+
+
+def test_one_unavailable_peer_excuses_a_recent_security_but_not_in_a_refill() -> None:
+    recent, old = (missed(written(1, moment), name=SECURITY) for moment in (TODAY, YESTERDAY))
+    assert excuse_at_start(recent, {PEER}, SETTLED) is Limit.PEERS_DOWN
+    assert excuse_at_start(recent, (), SETTLED) is None
+    assert excuse_at_start(recent, {OWN}, SETTLED) is None
+    assert excuse_at_start(old, {PEER}, SETTLED) is None
+
+
+def count_excuse(*absences: Absence, moment: int = TODAY, received: int = LATER) -> Limit | None:
+    finding = missed(written(1, moment))
+    return excuse_of_count(WrongCount("_all_docs", SETTLED, received, [finding]), finding, absences)
+
+
+def back_at(moment: int, pod: str) -> Absence:
+    return replace(away_today(pod), responds_since=moment)
+
+
+def test_a_restart_excuses_a_count_only_if_both_peers_were_unavailable() -> None:
+    own = back_at(TODAY + 5, OWN)
+    down, also_down = (back_at(TODAY + 6, pod) for pod in (PEER, OTHER_PEER))
+    assert count_excuse(own) is None
+    assert count_excuse(own, down) is None
+    assert count_excuse(own, down, also_down) is Limit.PEERS_DOWN
+    assert count_excuse(own, down, also_down, moment=YESTERDAY) is None
+    assert count_excuse(replace(own, unavailable={PEER, OTHER_PEER})) is Limit.PEERS_DOWN
+    assert count_excuse(replace(own, has_lost_volume=True)) is None
+
+
+def test_a_frozen_node_excuses_a_count_only_from_its_thaw_until_the_end_of_the_day() -> None:
+    frozen = replace(back_at(RUN_BEGAN, PEER), is_frozen=True)
+    assert count_excuse(frozen) is Limit.FROZEN
+    assert count_excuse(frozen, received=RUN_BEGAN - 1) is None
+    assert count_excuse(replace(frozen, settled=YESTERDAY)) is None
+    assert count_excuse(frozen, moment=YESTERDAY) is None
 
 
 def test_only_a_document_that_was_written_again_during_the_run_counts_as_busy() -> None:

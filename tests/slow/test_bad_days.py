@@ -29,6 +29,21 @@ def test_a_random_history_loses_no_write_and_keeps_no_pod_down(
     assert not outcome.journal.faults, f"{outcome.report}\n\n{outcome.journal.file.read_text()}"
 
 
+def test_no_count_is_too_low_after_any_kind_of_restart(real_home: Path, tmp_path: Path) -> None:
+    """On the last day, the pod that has missed writes starts beside peers that are closed too."""
+    days = "kill 0 seconds=20; crash 1 seconds=20; kill 2 seconds=25 + kill 0 at=15 + crash 1 at=15"
+    outcome = play(History.parse(f"slow=1: {days}"), real_home, tmp_path)
+    assert not outcome.journal.faults, f"{outcome.report}\n\n{outcome.journal.file.read_text()}"
+    assert outcome.journal.counts["counts"]
+
+
+def test_the_referee_notices_counts_from_a_node_that_starts_open(
+    real_home: Path, tmp_path: Path
+) -> None:
+    outcome = play(History.parse("slow=1 closed=0: crash 1 seconds=60"), real_home, tmp_path)
+    assert "counts lack older writes" in outcome.report
+
+
 def test_the_referee_notices_a_pod_that_does_not_wait_for_its_copies(
     real_home: Path, tmp_path: Path
 ) -> None:

@@ -1,4 +1,4 @@
-"""Plays the part of Kubernetes: replaces and freezes pods, and runs their initContainers and Jobs.
+"""Plays the part of Kubernetes: replaces and freezes pods, and runs their commands and Jobs.
 
 The commands are ordinary processes with the program's own timeouts. The fork server of the other
 tests stretches these timeouts, so a frozen node would only look slow to it.
@@ -15,7 +15,9 @@ import time
 import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import closing
 from dataclasses import dataclass
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 from couchdiscover_sandbox.real import RealNode
@@ -23,7 +25,7 @@ from tests.support.bad_days.history import Day, Event, Kind, Settings
 from tests.support.bad_days.journal import Journal
 from tests.support.bad_days.ledger import Ledger
 from tests.support.bad_days.limits import Absence
-from tests.support.running.processes import Result, check_output
+from tests.support.running.processes import MAX_SECONDS, Result, check_output
 from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
@@ -43,12 +45,17 @@ REQUEST_IN_LOG = re.compile(rb": \d{3} after \d+ ms")
 
 @dataclass(frozen=True)
 class Start:
-    """A pod whose initContainer has just succeeded."""
+    """A pod whose initContainer, or whose container ``reopen``, has just executed ``run``."""
 
     pod: str
     began: float
     """When the successful ``run`` was started."""
     result: Result
+
+    @property
+    def unavailable(self) -> set[str]:
+        """The pods whose nodes that run could not query."""
+        return {node["pod"] for node in self.result.json["nodes"] if node["connected"] is None}
 
 
 class Cluster:
@@ -82,10 +89,10 @@ class Cluster:
 
     def install(self) -> None:
         """Starts all pods together, so that they form a cluster."""
-        self.sandbox.starts_closed = bool(self._settings.wait)
+        self.sandbox.starts_closed = bool(self._settings.wait and self._settings.closed)
         for pod in self.sandbox.existing.values():
             pod.initializing = True
-        for started in [self._threads.submit(self._start, pod) for pod in self.sandbox.pods]:
+        for started in [self._threads.submit(self._install, pod) for pod in self.sandbox.pods]:
             started.result()
 
     def play(self, day: Day, judge: Callable[[Start], None]) -> None:
@@ -107,11 +114,19 @@ class Cluster:
             self.sandbox.create(event.pod).initializing = True
             self.sandbox.scale(event.ordinal + 1, running=False)
             job = self._threads.submit(self.run_until_done, RUN)
+        elif event.kind is Kind.CRASH:
+            self.sandbox.existing[event.pod].initializing = True  # it stands for the failing probe
+            self.node(event.pod).stop(kill=True)
+            self.sandbox.publish()
         else:
             self._replace(event)
         self._pause(event.seconds)
-        if start := self._start(event.pod, event.killed):
-            absence.ended = time.monotonic()
+        self._start_node(event.pod)
+        absence.responds_since = time.monotonic()
+        start = (self._reopen if event.kind is Kind.CRASH else self._join)(event.pod, event.killed)
+        absence.ended = time.monotonic()
+        if start:
+            absence.unavailable = start.unavailable
             judge(start)
         if job:
             job.result()
@@ -127,9 +142,11 @@ class Cluster:
 
     def _freeze(self, event: Event, until: Sequence[Future[None]] = ()) -> None:
         absence = self._begin(event)
+        absence.is_frozen = True
         self.node(event.pod).send_signal(signal.SIGSTOP)
         self._pause(event.seconds)
         wait(until)
+        absence.responds_since = time.monotonic()
         self.node(event.pod).send_signal(signal.SIGCONT)
         self._serving.add(event.pod)
         absence.ended = time.monotonic()
@@ -146,19 +163,50 @@ class Cluster:
         pod.uid = str(uuid.uuid4())
         self.sandbox.set_phase(event.pod, "running" if self._settings.address else "pending")
 
-    def _start(self, pod: str, killed: int = 0) -> Start | None:
-        """Starts a pod's node and its initContainer. Returns None if the pod is not Ready."""
+    def _install(self, pod: str) -> None:
+        self._start_node(pod)
+        self._join(pod)
+
+    def _start_node(self, pod: str) -> None:
         self._journal.say(f"{pod} starts")
         self.sandbox.set_phase(pod, "running")
         self.sandbox.initialize(pod)
         self.node(pod).start(wait=False)
         wait_until(lambda: self._closing.is_set() or self._accepts_connections(pod), pause=0.2)
+
+    def _join(self, pod: str, killed: int = 0) -> Start | None:
+        """Runs a pod's initContainer. Returns None if the pod is not Ready."""
         words = RUN if self._settings.wait else (*RUN, "--no-wait-for-copies")
         if (success := self.run_until_done(words, pod, killed)) is None:
             return None
+        self._make_ready(pod)
+        return Start(pod, *success)
+
+    def _reopen(self, pod: str, killed: int) -> Start | None:
+        """Plays the container ``reopen``, if the pod has it. Meanwhile, the pod becomes Ready as
+        soon as ``/_up`` succeeds. Returns None unless a run has succeeded."""
+        run = None
+        if self.sandbox.starts_closed:
+            run = self._threads.submit(self.run_until_done, RUN, pod, killed)
+        while not (run and run.done()) and not self._is_up(pod):
+            self._pause(0.5)
+        self._make_ready(pod)
+        success = run.result() if run else None
+        return Start(pod, *success) if success else None
+
+    def _make_ready(self, pod: str) -> None:
         self.sandbox.end_initialization(pod)
         self._serving.add(pod)
-        return Start(pod, *success)
+        self._journal.say(f"{pod} is Ready")
+
+    def _is_up(self, pod: str) -> bool:
+        try:
+            host, port = self.sandbox.address(pod)
+            with closing(HTTPConnection(host, port, timeout=MAX_SECONDS)) as connection:
+                connection.request("GET", "/_up")
+                return connection.getresponse().status == 200
+        except (OSError, HTTPException):
+            return False
 
     def _accepts_connections(self, pod: str) -> bool:
         """Like a ``tcpSocket`` probe, this succeeds before CouchDB has hashed its password."""

@@ -30,6 +30,8 @@ class Kind(StrEnum):
     """The pod is replaced, and its node gets SIGTERM."""
     KILL = auto()
     """The pod is replaced, and its node gets SIGKILL."""
+    CRASH = auto()
+    """Only CouchDB's container is killed and restarted, so no initContainer runs."""
     LOSE = auto()
     """The node is killed, and the new pod has an empty volume."""
     FREEZE = auto()
@@ -86,6 +88,8 @@ class Settings:
     """How many documents each of the application's databases has before the first day."""
     wait: int = 1
     """0 plants a fault: the pods run with ``--no-wait-for-copies``, which is not excused."""
+    closed: int = 1
+    """0 plants a fault: CouchDB starts open, and nothing executes ``run`` after a crash."""
 
 
 @dataclass(frozen=True)
@@ -149,18 +153,18 @@ def _event(chance: random.Random, kind: Kind, ordinal: int, latest: int = 0) -> 
     if kind is Kind.FREEZE:
         return Event(kind, ordinal, at, seconds=chance.choice([4, 12, 25]))
     killed = chance.randint(5, 160) if chance.random() < 0.3 else 0
-    return Event(kind, ordinal, at, chance.choice([0, 0, 3, 8]), killed)
+    return Event(kind, ordinal, at, chance.choice([0, 0, 3, 8, 15]), killed)
 
 
 def _one_pod(chance: random.Random, pods: int) -> Day:
-    kind = chance.choice([Kind.STOP, Kind.KILL, Kind.LOSE, Kind.LOSE])
+    kind = chance.choice([Kind.STOP, Kind.KILL, Kind.CRASH, Kind.LOSE, Kind.LOSE])
     return (_event(chance, kind, chance.randrange(pods)),)
 
 
 def _two_pods(chance: random.Random, pods: int) -> Day:
     """The second event usually happens while the first pod is starting or catching up."""
     (first,) = _one_pod(chance, pods)
-    kinds = [Kind.STOP, Kind.KILL, Kind.KILL, Kind.FREEZE, Kind.HANG]
+    kinds = [Kind.STOP, Kind.KILL, Kind.CRASH, Kind.FREEZE, Kind.HANG]
     if first.kind is not Kind.LOSE:
         kinds.append(Kind.LOSE)
     other = chance.choice([ordinal for ordinal in range(pods) if ordinal != first.ordinal])
@@ -168,7 +172,7 @@ def _two_pods(chance: random.Random, pods: int) -> Day:
 
 
 def _all_pods(chance: random.Random, pods: int) -> Day:
-    kinds = chance.choices([Kind.STOP, Kind.KILL], k=pods)
+    kinds = chance.choices([Kind.STOP, Kind.KILL, Kind.CRASH], k=pods)
     if chance.random() < 0.4:
         kinds[chance.randrange(pods)] = Kind.LOSE
     return tuple(_event(chance, kind, ordinal, latest=3) for ordinal, kind in enumerate(kinds))

@@ -1,7 +1,7 @@
 """The only excuses for a wrong value or a warning, and the conditions under which each applies."""
 
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -14,7 +14,8 @@ QUORUM, COPIES = 2, 3
 class Limit(Enum):
     """What couchdiscover does not promise. Each value is a page in docs/reference, and a quote."""
 
-    PEERS_DOWN = "limits.md", "It can then lack writes that only these peers have"
+    PEERS_DOWN = "limits.md", "whose peers are all unavailable opens with the copies that it has"
+    FROZEN = "limits.md", "frozen or cut off, but does not restart, stays open while it catches up"
     BUSY_DOCUMENT = "limits.md", "update continuously can be outdated on a pod that has just become"
     LOCAL_DOCUMENT_RETURNS = "limits.md", "A local document that was deleted while a pod was down"
     SECURITY_RESET = "limits.md", "to administrators only, if another pod was down when it was set"
@@ -33,6 +34,12 @@ class Absence:
     """``Ledger.settled`` at the event. The pod had all writes up to that moment."""
     began: float
     ended: float = math.inf
+    is_frozen: bool = False
+    """Whether the node was only frozen, and has not restarted."""
+    responds_since: float = math.inf
+    """When the node accepted connections again, or thawed."""
+    unavailable: Collection[str] = ()
+    """The pods that the successful ``run`` has reported as unavailable."""
 
     def could_miss(self, write: Write) -> bool:
         """Whether the pod could have missed a write, or have lost it before it was replicated."""
@@ -70,6 +77,43 @@ class Finding:
         return f"/{self.database}/{self.name} on {self.pod} is {self.found} instead of {wanted}"
 
 
+@dataclass(frozen=True)
+class WrongCount:
+    """A listing through a Ready pod that lacks writes."""
+
+    listing: str
+    settled: float
+    """``Ledger.settled`` at the request."""
+    received: float
+    findings: Sequence[Finding]
+
+
+def excuse_of_count(
+    count: WrongCount, finding: Finding, absences: Collection[Absence]
+) -> Limit | None:
+    """Returns the limit by which some node may have answered without a write, if any.
+
+    That node must have missed the write on this day. If it has restarted, both copies that had the
+    write must have been out of its reach. A peer that was merely closed is within reach.
+    """
+    today = [absence for absence in absences if absence.settled == count.settled]
+    lost = {absence.pod for absence in today if absence.has_lost_volume}
+    due = finding.due
+    for own in today:
+        if due is None or not own.could_miss(due) or count.received < own.responds_since:
+            continue
+        if own.is_frozen:
+            return Limit.FROZEN
+        down = {
+            peer.pod
+            for peer in today
+            if peer.began < own.ended and peer.responds_since > own.responds_since
+        }
+        if len({*own.unavailable, *down, *lost}) >= QUORUM:
+            return Limit.PEERS_DOWN
+    return None
+
+
 def lasting_excuse(finding: Finding, absences: Collection[Absence]) -> Limit | None:
     """Returns the limit by which the value can have changed for good, if any."""
     if (due := finding.due) is None:
@@ -94,12 +138,16 @@ def excuse_at_start(
     ``out_of_reach`` has the pods that ``run`` has reported as unavailable, and the pod that has
     lost its volume on this day. A write is only excused if all of its copies can have been on these
     pods. For example, one unavailable peer excuses nothing after an ordinary restart, because the
-    other peer has each acknowledged write that the pod has missed.
+    other peer has each acknowledged write that the pod has missed. It only excuses a recent
+    ``_security``, because the two remaining copies then have no majority.
     """
     if (due := finding.due) is None:
         return None
     is_everywhere = due.acknowledged < settled and not finding.name.startswith(LOCAL)
     if len(set(finding.holders) & set(out_of_reach)) >= (COPIES if is_everywhere else QUORUM):
+        return Limit.PEERS_DOWN
+    has_no_majority = finding.pod not in out_of_reach and {*finding.holders} & {*out_of_reach}
+    if finding.name == SECURITY and has_no_majority and not is_everywhere:
         return Limit.PEERS_DOWN
     if finding.is_document and finding.register.writes[-1] is not due:
         return Limit.BUSY_DOCUMENT

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tests.support.bad_days.clients import Client
 from tests.support.bad_days.cluster import Cluster
+from tests.support.bad_days.counts import Counts
 from tests.support.bad_days.history import PODS, History
 from tests.support.bad_days.journal import Journal
 from tests.support.bad_days.ledger import Ledger
@@ -78,22 +79,27 @@ def _play_days(history: History, cluster: Cluster, ledger: Ledger, journal: Jour
     if journal.faults:
         return
     clients[0].install()
+    counts = Counts(cluster, ledger, journal)
+    counts.install()
     for client in clients:
         client.fill(history.settings.documents // len(clients))
-    with _working(clients):
+    with _working([*clients, counts]):
         for day in history.days:
             referee.settle()
             if not journal.faults:
                 cluster.play(day, referee.judge_start)
+                counts.judge()
                 journal.count("days")
             if journal.faults:
                 return
+        referee.settle()  # the counts go on while the last day's copies catch up
+    counts.judge()
     referee.judge_end()
 
 
 @contextmanager
-def _working(clients: Sequence[Client]) -> Iterator[None]:
-    """Lets the clients write during the block. Raises the error of a client that has crashed."""
+def _working(clients: Sequence[Client | Counts]) -> Iterator[None]:
+    """Lets the clients work during the block. Raises the error of a client that has crashed."""
     stop = threading.Event()
     with ThreadPoolExecutor(len(clients)) as threads:
         workers = [threads.submit(client.work, stop) for client in clients]
