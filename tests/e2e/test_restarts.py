@@ -128,15 +128,20 @@ def test_the_mode_of_the_user_outlasts_a_restart(
     cluster.succeed(*cluster.installation())
     pod = "db-couchdb-1"
 
-    def finished_runs() -> int:
-        log = namespace.kubectl("logs", pod, "--container=reopen")
-        return log.count("`couchdiscover run` has finished")
+    def log() -> str:
+        return namespace.kubectl("logs", pod, "--container=reopen")
+
+    def wait_for_run(earlier_log: str, reason: str) -> None:
+        def has_finished() -> bool:
+            return "has finished" in log().removeprefix(earlier_log).partition(reason)[2]
+
+        wait_until(has_finished, 120, pause=1)
 
     for mode in ("nolb", "true"):
         namespace.ask(pod, MODE, "PUT", mode)
+        earlier_log = log()
         namespace.kill_couchdb(pod, becomes_ready=False)
-        earlier = finished_runs()
-        wait_until(lambda: finished_runs() > earlier, 120, pause=1)  # noqa: B023
+        wait_for_run(earlier_log, "has restarted")
         assert namespace.ask(pod, MODE) == mode
 
     # CouchDB saves this value too, and the next start must be closed all the same.
@@ -145,8 +150,8 @@ def test_the_mode_of_the_user_outlasts_a_restart(
         Installed(namespace, "db-couchdb", namespace.pods()), "later", namespace.kill_couchdb
     )
 
-    earlier = finished_runs()
+    earlier_log = log()
     assert namespace.ask(pod, "/_node/_local/_config/_reload", "POST", {})["ok"]
-    wait_until(lambda: finished_runs() > earlier, 120, pause=1)
+    wait_for_run(earlier_log, "maintenance mode. Executing")
     assert namespace.ask(pod, "/_up")["status"] == "ok"
     assert namespace.restarts().keys() == {f"{pod}/couchdb"}
