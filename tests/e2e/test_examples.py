@@ -224,7 +224,7 @@ def test_the_overlay_only_changes_images_and_patches(tmp_path: Path, example: st
     ).stdout
     used = set(re.findall(r"image: (\S+)", built))
     assert used
-    assert used <= {*images.values()}
+    assert used <= {*images.values(), "registry.k8s.io/pause:3.10.1"}
     for content in yaml.safe_load_all(built):
         if content["kind"] == "StatefulSet" and order:
             assert content["spec"]["replicas"] == 5

@@ -148,7 +148,7 @@ def restore_in_place(reader: Reader) -> str:
     reader.follow(PAGE, ADOPT)
     assert_noted_numbers(reader)
     assert namespace.ask(POD, "/archive/later")["error"] == "not_found"
-    assert namespace.get("pod", POD)["spec"]["containers"][0]["image"] == other_image
+    assert namespace.couchdb_container(POD)["image"] == other_image
     assert namespace.get("pvc", PVC)["spec"]["resources"]["requests"]["storage"] == RESTORE_SIZE
     return str(re.findall(r"To undo, run `(.*)`", output)[-1])
 

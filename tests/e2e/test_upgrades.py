@@ -47,7 +47,7 @@ def assert_serves(namespace: Namespace, image: str) -> None:
     """Verifies the cluster as the page says, and reads the order through each pod."""
     paste(namespace, VERIFY)
     for pod in PODS:
-        assert namespace.get("pod", pod)["spec"]["containers"][0]["image"] == image
+        assert namespace.couchdb_container(pod)["image"] == image
         assert namespace.ask(pod, "/shop/order")["items"] == 7
 
 

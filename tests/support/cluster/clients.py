@@ -45,11 +45,6 @@ def client_pod(namespace: Namespace, pod: str, script: str, *arguments: str) -> 
     The yielded list is filled when the block ends, with the lines that the script has printed.
     """
     spec = namespace.get("pod", pod)["spec"]
-    (couchdb,) = (
-        container
-        for container in [*spec.get("initContainers", []), *spec["containers"]]
-        if container["name"] == "couchdb"
-    )
     container = {
         "name": "client",
         "image": namespace.images[OUR_IMAGE],
@@ -59,7 +54,7 @@ def client_pod(namespace: Namespace, pod: str, script: str, *arguments: str) -> 
             "requests": {"cpu": "10m", "memory": "32Mi"},
             "limits": {"cpu": "1", "memory": "128Mi"},
         },
-        "securityContext": couchdb["securityContext"],
+        "securityContext": namespace.couchdb_container(pod)["securityContext"],
     }
     client = {
         "apiVersion": "v1",

@@ -21,7 +21,7 @@ from typing import Any
 
 import yaml
 
-from tests.support.manifests.examples import EXAMPLES, OUR_IMAGE
+from tests.support.manifests.examples import EXAMPLES, OUR_IMAGE, container
 from tests.support.waiting import wait_until
 
 IMAGES = {
@@ -298,6 +298,10 @@ class Namespace:
         pods = self.get("pods", "--selector=app.kubernetes.io/name=couchdb")["items"]
         return sorted(pod["metadata"]["name"] for pod in pods)
 
+    def couchdb_container(self, pod: str) -> Json:
+        """Returns the container ``couchdb`` of a pod, which may be a native sidecar."""
+        return container(self.get("pod", pod), "couchdb")
+
     def ask(self, pod: str, path: str, method: str = "GET", body: object = None) -> Any:
         """Sends a request to a node as an administrator, and returns the JSON body."""
         answer = self.bash(pod, REQUEST, path, method, "" if body is None else json.dumps(body))
@@ -432,8 +436,8 @@ class Namespace:
         for pod in self.get("pods", "--selector=app.kubernetes.io/name=couchdb")["items"]:
             status = pod["status"]
             containers = [*status.get("initContainerStatuses", []), *status["containerStatuses"]]
-            for container in containers:
-                if container["restartCount"]:
-                    name = f"{pod['metadata']['name']}/{container['name']}"
-                    restarts[name] = container["restartCount"]
+            for each in containers:
+                if each["restartCount"]:
+                    name = f"{pod['metadata']['name']}/{each['name']}"
+                    restarts[name] = each["restartCount"]
         return restarts
