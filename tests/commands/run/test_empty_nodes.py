@@ -13,6 +13,7 @@ import pytest
 from couchdiscover_sandbox.http import Answer, Request, Wire
 from couchdiscover_sandbox.testbed import API, Phase, Proceed
 from tests.support.checks.guard import Guard
+from tests.support.running.in_process import run_here
 from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import run, start
 from tests.support.running.scheduler import KILLED, Scheduler, run_together
@@ -158,10 +159,11 @@ def test_couchdb_restarts_before_each_request_of_a_run(
     make_sandbox: Make, situation: Callable[[Make], Sandbox]
 ) -> None:
     for sandbox in restarting_before_each_request(make_sandbox, situation):
-        code = run(sandbox, pod=POD).code
+        # No promise of the exit code is checked, because a restart after the last reading closes
+        # the node again. The container `reopen` then executes another run.
+        run_here(sandbox, (), sandbox.environment(POD))
         sandbox.intercept = None
-        # A restart after the last reading leaves the node closed, until `reopen` notices it.
-        assert code != 0 or not serves_empty_copy(sandbox)
+        assert not serves_empty_copy(sandbox)
         finish_start(sandbox)
 
 

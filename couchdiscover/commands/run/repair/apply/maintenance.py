@@ -67,6 +67,8 @@ def admit_node(writer: NodeWriter, uptime: float) -> None:
     if config_of(sections).maintenance_owner.awaits_opening and _is_same_start(writer, uptime):
         writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.JOIN)
         writer.set_in_memory(*MODE_SETTING, MaintenanceOwner.JOIN.mode, decided_on=sections)
+        # Again, because after a restart in between, nolb would pass for the operator's.
+        writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.JOIN, decided_on=sections)
 
 
 def open_node(writer: NodeWriter, uptime: float = 0.0) -> None:
@@ -96,19 +98,20 @@ def end_maintenance(writer: NodeWriter, *owners: MaintenanceOwner) -> None:
     owner = config.maintenance_owner
     if owner not in owners:
         return  # the node has restarted, or another run was faster
-    is_closed = config.maintenance == "true"  # also with JOIN, if its admission was killed halfway
+    # JOIN also owns the full mode, if an admission was killed halfway or the node has restarted.
+    own_modes = ("true", owner.mode) if owner.awaits_opening else (owner.mode,)
     if config.starts_in_maintenance:
         # The mode goes first, because without NEW_VOLUME it would pass for the operator's.
         save_setting(writer, *MODE_SETTING, "false", is_secret=False)
         save_setting(writer, *NEW_VOLUME, "false", is_secret=False)
-    elif config.maintenance == owner.mode or (owner.awaits_opening and is_closed):
+    elif config.maintenance in own_modes:
         writer.set_in_memory(*MODE_SETTING, "false")
     # After a refill, leave ENDED_REFILL behind, so that a later run does not put the
     # node back into maintenance mode for the same lost volume.
     after = MaintenanceOwner.ENDED_REFILL if owner.is_refill else MaintenanceOwner.NONE
     writer.set_in_memory(*MAINTENANCE_OWNER, after)
-    # Another run may have begun the mode anew between our two writes. We have then overwritten its
-    # owner, and must put it back, or the mode would never end. If this run is killed right here,
-    # that mode lasts until CouchDB restarts or an administrator ends it.
-    if config_of(writer.config()).maintenance == owner.mode:
+    # A restart or another run may have begun the mode anew between our two writes. We have then
+    # overwritten its owner, and must put it back, or the mode would never end. If this run is
+    # killed right here, that mode lasts until CouchDB restarts or an administrator ends it.
+    if config_of(writer.config()).maintenance in own_modes:
         writer.set_in_memory(*MAINTENANCE_OWNER, owner)
