@@ -20,6 +20,11 @@ last document, and the builds of that pass have ended.** We know of such a pass 
 For example, a copy is complete at second 10, while the indexer is ignoring it. At second 62 we see
 its view being built, but miss the short build of its Mango index. When the view's build ends at
 second 68, so does the wait.
+
+A refill can do better, because it lets the indexer rest, and then keeps it from skipping
+(``refill_indexes.py``). A copy is *rested* if none of its indexes was opened before it was
+complete. The caller sees the pass over such a copy, so the countdown never counts it as indexed,
+but only limits how long we wait for that pass.
 """
 
 import math
@@ -39,6 +44,9 @@ INDEXER_DELAY = 65.0
 
 BUILD_START_SECONDS = 2.0
 """The time that we allow between a pass and the listing of its builds."""
+
+RETRY_SECONDS = 5.0
+"""After a build has failed, the indexer waits this long before it puts the copy into its queue."""
 
 SECONDS_PER_PASS = 0.1
 """The time that we allow for one pass. The indexer makes them one after the other."""
@@ -90,9 +98,12 @@ class IndexWait:
         """The copies that could still lack an index."""
         self.queryable = CopySet(filter(self._stores_its_views, self.unbuilt if views else ()))
         """The copies whose views the caller can build by a query, which is no sign of a pass."""
+        self.rested, self.unopened = CopySet(), CopySet()
+        """The rested copies, and those of them whose pass has yet to open an index."""
         self._filled_at = filled_at
         self._all_filled_at = self._ends_at = math.inf
-        self._listed_at = -math.inf
+        self._listed_at = self._quiet_at = -math.inf
+        """The second is the time by which all builds of rested copies must have been listed."""
         self._running = dict[tuple[str, str], _Build]()
         """By node and Erlang process."""
         self._begun = set[_Index]()
@@ -109,6 +120,12 @@ class IndexWait:
         """Notes that the indexer has made a pass over a complete copy with only a few changes."""
         if self._count_indexes(copy.node) <= SMALL_CHANNELS:
             self._passes.setdefault(copy, now + BUILD_START_SECONDS)
+
+    def note_opened(self, copy: Copy, now: float) -> None:
+        """Notes that all indexes of a rested copy have been opened."""
+        self.unopened = self.unopened - [copy]
+        self._quiet_at = max(self._quiet_at, now + BUILD_START_SECONDS)
+        self._extend(now + INDEXER_DELAY)  # the indexer is working through its queue
 
     def note_builds(self, tasks: Collection[ActiveTask], now: float) -> None:
         """Applies the rule to a list of builds that was requested at ``now``.
@@ -132,7 +149,10 @@ class IndexWait:
         self._listed_at = now
         had_pass = [copy for copy, listed_by in self._passes.items() if listed_by <= now]
         built = self.unbuilt if now >= self._ends_at else CopySet(had_pass)
-        self.unbuilt = self.unbuilt - (built - self.building - self.stuck)
+        # Running builds can hold up the retry of a failed one, so rested copies end together.
+        if now >= self._quiet_at and not self.unopened & self.unbuilt and not self._running:
+            built = built | self.rested
+        self.unbuilt = self.unbuilt - (built - self.building - self.stuck - self.unopened)
 
     def _await(self, task: ActiveTask, now: float) -> _Build | None:
         """Returns None for a build that does not concern us, such as that for a later write."""
@@ -159,6 +179,7 @@ class IndexWait:
             build.advanced_at = now
         build.task = task
         could_cause_skips = not build.covers_all or (is_big(task) and not has_room)
+        could_cause_skips |= bool(self.unopened)  # or at least keep these copies in the queue
         if could_cause_skips and self._failures[_index_of(task)] < MAX_FAILURES:
             self._extend(build.advanced_at + self._delay([copy_of(task)]))
 
@@ -171,6 +192,7 @@ class IndexWait:
         else:
             self._failures[index] += 1
         # The index needs another pass.
+        self._quiet_at = now + RETRY_SECONDS + BUILD_START_SECONDS
         self._begun.discard(index)
         self._passes.pop(index.copy, None)
         if self._failures[index] < MAX_FAILURES:
@@ -209,11 +231,13 @@ class IndexWait:
 
     @property
     def stuck(self) -> CopySet:
-        """The copies with a build that keeps failing, or has hung for ``INDEXER_DELAY``."""
+        """The copies with a build that keeps failing, has hung for ``INDEXER_DELAY``, or has not
+        begun by the end of the countdown."""
         since = self._listed_at - INDEXER_DELAY
         hung = (copy_of(b.task) for b in self._running.values() if b.advanced_at <= since)
         failing = (index.copy for index, count in self._failures.items() if count >= MAX_FAILURES)
-        return CopySet(copy for copy in (*hung, *failing) if copy in self.unbuilt)
+        ignored = self.unopened if self._listed_at >= self._ends_at else ()
+        return CopySet(copy for copy in (*hung, *failing, *ignored) if copy in self.unbuilt)
 
     def seconds_left(self, now: float) -> float:
         """Returns what is left of the countdown."""

@@ -127,6 +127,10 @@ class Guard:
                 return ""
             case ["_node", "_local", "_config", "couchdb", "maintenance_mode"]:
                 return self._check_maintenance(node, request)
+            case ["_node", "_local", "_config", "ken", "batch_channels" | "incremental_channels"]:
+                return self._check_channels(node, request)
+            case ["_node", "_local", "couchdiscover-wake"]:
+                return ""
             case ["_node", "_local", "_config", "couch_peruser", "enable"]:
                 return "" if node.config.get("couch_peruser", "enable") else "it was never enabled"
             case ["_node", "_local", "_config", section, key]:
@@ -230,6 +234,14 @@ class Guard:
         if node.maintenance == "true":
             return self._check_marker(node)
         return "" if node.maintenance == "nolb" else UNNECESSARY
+
+    @staticmethod
+    def _check_channels(node: Node, request: Request) -> str:
+        """Checks a change of the indexer's limits, which a later run must be able to undo."""
+        if request.headers.get(PERSIST) != "false":
+            return "the value would outlast a restart"
+        note = node.config.get("couchdiscover", request.path.rpartition("/")[2])
+        return "" if note else "the user's value is not noted"
 
     @staticmethod
     def _check_setting(node: Node, section: str, key: str, request: Request) -> str:
