@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from couchdiscover_sandbox.release import chosen_homes
-from tests.benchmarks import charts, clusters, databases, file_copies, starts, startup
+from tests.benchmarks import charts, clusters, databases, file_copies, refills, starts, startup
 from tests.benchmarks.measure import Row
 from tests.benchmarks.plot import draw
 from tests.support.running.many_databases import Work
@@ -131,7 +131,9 @@ def long_parts(
         "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
         "checkpoints": lambda: databases.with_checkpoints(turns, size or 10_000),
         "refill": lambda: starts.refill(turns, size or 1500, home()),
-        "refill-indexes": lambda: starts.refill_indexes(turns, size or 30_000, home()),
+        "refill-indexes": lambda: refills.one_large(turns, size or 30_000, home()),
+        "refill-designs": lambda: refills.many_designs(turns, size or 30, home()),
+        "refill-databases": lambda: refills.many_databases(turns, size or 300, home()),
         "catch-up": lambda: starts.catch_up(turns, size or 2000, home(), [starts.Outage()]),
         "catch-up-hard": lambda: starts.catch_up(turns, size or 2000, home(), starts.HARD_OUTAGES),
         "many-adopt": lambda: change(Work.ADOPT),

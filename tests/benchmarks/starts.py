@@ -1,7 +1,8 @@
 """Measures how long pods with new, empty or outdated volumes need to become Ready, on real nodes.
 
 Times are by the wall clock, from the node's first answer. Without another version, this one takes
-turns with CouchDB alone, whose time ends when it has brought all documents.
+turns with CouchDB alone, whose time ends when it has brought all documents and, after a lost
+volume, built the indexes.
 """
 
 import random
@@ -24,12 +25,12 @@ from tests.benchmarks.databases import (
     processor_seconds_of,
     real_cluster,
 )
-from tests.benchmarks.file_copies import DATABASE, Data
 from tests.benchmarks.measure import Row
 from tests.support.running.many_databases import measure
-from tests.support.setups.large_database import MANGO_INDEX, VIEW, pending_changes
-from tests.support.setups.nodes import ask, count_documents, put
+from tests.support.setups.indexes import count_missing_rows, wait_until_mapped
+from tests.support.setups.nodes import put
 from tests.support.setups.refills import (
+    VIEWED,
     clone_databases,
     create_viewed,
     find_behind,
@@ -45,6 +46,9 @@ POD = "couchdb-2"
 DOCUMENTS = 30
 """The documents in each small database."""
 
+VIEWED_DOCUMENTS = 3000
+"""The documents in each database with a view."""
+
 GRACE_SECONDS = 5.0
 """Seconds after the start of ``run`` from which no answer may be wrong."""
 
@@ -59,6 +63,8 @@ class Start:
     left_behind: int
     """The databases that lacked documents at the exit."""
     wrong_views: int = 0
+    missing_rows: int = 0
+    """The rows that the views of a refilled node lacked at the end."""
 
 
 @dataclass(frozen=True)
@@ -82,47 +88,12 @@ def refill(turns: Turns, databases: int, home: Path) -> list[Row]:
     """A pod has lost its volume, while a client reads views through the other pods."""
     with real_cluster(3, home) as sandbox:
         names = clone_databases(sandbox, databases, ranges=1, documents=DOCUMENTS)
-        create_viewed(sandbox, 3000)
+        create_viewed(sandbox, VIEWED_DOCUMENTS)
         results = _take(turns, partial(_refill, sandbox, dict.fromkeys(names, DOCUMENTS)))
     title = f"`run` in a pod with a lost volume, {databases:,} databases"
     wrong = results.rows(title, "wrong views", lambda start: start.wrong_views, "", limit=0)
-    return [*_rows(results, title), *wrong]
-
-
-@dataclass(frozen=True)
-class Indexed:
-    """The seconds until a refilled pod is Ready, and the changes that are not indexed by then."""
-
-    seconds: float
-    pending: int
-
-
-def refill_indexes(turns: Turns, documents: int, home: Path) -> list[Row]:
-    """A pod has lost its copies of one database with a view and a Mango index."""
-    data = Data(documents, [VIEW, MANGO_INDEX])
-    with real_cluster(3, home) as sandbox:
-        data.create(partial(ask, sandbox), sandbox.pods)
-        results = _take(turns, partial(_refill_indexes, sandbox))
-    compare = partial(results.rows, f"`run` in a pod with a lost volume, {data.title}")
-    return [
-        *compare(
-            "time until the indexes are built, and the pod is Ready", lambda r: r.seconds, "s"
-        ),
-        *compare("changes that are not indexed", lambda indexed: indexed.pending, "", limit=0),
-    ]
-
-
-def _refill_indexes(sandbox: Sandbox, folder: Path | None) -> Indexed:
-    _wait_until_idle(sandbox)
-    counts = count_documents(sandbox, DATABASE)
-    sandbox.replace(POD, data=False)
-    began = time.monotonic()
-    pending = partial(pending_changes, partial(ask, sandbox, POD), [DATABASE])
-    if folder is None:
-        wait_until(lambda: count_documents(sandbox, DATABASE) == counts and not pending(), 900, 1)
-    else:
-        measure(sandbox, ["run"], pod=POD, folder=folder)
-    return Indexed(time.monotonic() - began, pending())
+    missing = results.rows(title, "missing rows", lambda start: start.missing_rows, "", limit=0)
+    return [*_rows(results, title), *wrong, *missing]
 
 
 def _take(turns: Turns, start: Callable[[Path | None], Result]) -> Results[Result]:
@@ -137,8 +108,12 @@ def _refill(sandbox: Sandbox, counts: Mapping[str, int], folder: Path | None) ->
     began = time.monotonic()
     with using_views(sandbox, sandbox.pods[:2], writes=False) as clients:
         start = _start(sandbox, counts, folder)
+        if folder is None:  # `run` also waits for the indexes
+            wait_until_mapped(sandbox, POD, len(VIEWED) * VIEWED_DOCUMENTS)
+            start = replace(start, seconds=time.monotonic() - began)
     wrong = clients.wrong_after(began + GRACE_SECONDS)
-    return replace(start, wrong_views=len(wrong))
+    missing = count_missing_rows(sandbox, POD, VIEWED, VIEWED_DOCUMENTS)
+    return replace(start, wrong_views=len(wrong), missing_rows=missing)
 
 
 def catch_up(turns: Turns, databases: int, home: Path, outages: Sequence[Outage]) -> list[Row]:
