@@ -124,6 +124,7 @@ class IndexWait:
     def note_opened(self, copy: Copy, now: float) -> None:
         """Notes that all indexes of a rested copy have been opened."""
         self.unopened = self.unopened - [copy]
+        self._passes.pop(copy, None)  # an earlier build says nothing about the last index's
         self._quiet_at = max(self._quiet_at, now + BUILD_START_SECONDS)
         self._extend(now + INDEXER_DELAY)  # the indexer is working through its queue
 
