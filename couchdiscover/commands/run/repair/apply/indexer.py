@@ -27,7 +27,7 @@ def set_indexer(writer: NodeWriter, wanted: Indexer) -> None:
     does not undo the work of another. Raises CouchFailure.
     """
     sections = writer.config()
-    config, ken = config_of(sections), sections.get("ken", {}) | replaced_channels(sections)
+    config, ken = config_of(sections), {**sections.get("ken", {}), **replaced_channels(sections)}
     usual = ken.get(BATCH, UNSET).replace(UNSET, "20")
     # Without batch channels, the user does not want big builds in the background.
     has_channels = usual.isdecimal() and 0 < int(usual) < ALL_CHANNELS
