@@ -5,6 +5,7 @@ turns with CouchDB alone, whose time ends when it has brought all documents and,
 volume, built the indexes.
 """
 
+import math
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,7 +15,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from couchdiscover.couch.reader import CATCH_UP_RECORD
 from tests.benchmarks.databases import (
     HERE,
     Result,
@@ -28,7 +28,6 @@ from tests.benchmarks.databases import (
 from tests.benchmarks.measure import Row
 from tests.support.running.many_databases import measure
 from tests.support.setups.indexes import count_missing_rows, wait_until_mapped
-from tests.support.setups.nodes import put
 from tests.support.setups.refills import (
     VIEWED,
     clone_databases,
@@ -130,13 +129,12 @@ def catch_up(turns: Turns, databases: int, home: Path, outages: Sequence[Outage]
 
 def _catch_up(sandbox: Sandbox, names: list[str], outage: Outage, folder: Path | None) -> Start:
     _wait_until_idle(sandbox)
-    behind = random.sample(names, round(outage.share * len(names)))
-    if outage.share < Outage().share:  # a sample would often find none, so an earlier run has
-        put(sandbox, POD, f"/_node/_local/_dbs/{CATCH_UP_RECORD}", {"databases": behind[:1]})
+    behind = random.sample(names, math.ceil(outage.share * len(names)))
     sandbox.stop(POD)
     counts = miss_documents(sandbox, behind, outage.backlog)
     _wait_until_idle(sandbox)
     with writing_to(sandbox, sorted({*names} - {*behind}) if outage.has_writer else []):
+        sandbox.initialize(POD)  # the pod is not Ready, so its run closes the node
         sandbox.replace(POD)
         return _start(sandbox, counts, folder)
 
