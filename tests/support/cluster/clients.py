@@ -112,7 +112,7 @@ def writing_client(
 def _describe_counts(writes: Sequence[Sequence[str]]) -> str:
     """Summarizes how often the client saw fewer documents than it had written.
 
-    That is not a failure, because CouchDB also reads from the copies of a pod that is catching up.
+    That is not a failure, because a count reads one copy, which may not have the latest writes yet.
     """
     acknowledged, lacking = Counter[str](), list[int]()
     for status, database, _, count in writes:
