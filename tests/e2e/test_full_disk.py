@@ -3,6 +3,7 @@
 The disk is a small tmpfs over the pod's volume, which only the cluster from packages can mount.
 """
 
+import json
 import os
 import subprocess
 from contextlib import suppress
@@ -21,16 +22,20 @@ REPLACE = 'couchdiscover volume replace "${POD:?}" --statefulset'
 FIRST, FULL = "db-couchdb-0", "db-couchdb-1"
 DOCUMENTS = 500
 
+FILL = "! head -c 32M /dev/zero >/opt/couchdb/data/filler"
+"""Fails on a disk that is not the small one, instead of filling the machine's own."""
 
-def shrink_disk(namespace: Namespace) -> None:
-    """Restarts the pod with its files on a disk of 16 MiB."""
-    volume = namespace.get("pvc", f"data-{FULL}")["spec"]["volumeName"]
-    path = namespace.get("pv", volume)["spec"]["local"]["path"]
-    worker = namespace.get("pod", FULL)["spec"]["nodeName"]
+
+def reserve_small_disk(namespace: Namespace) -> None:
+    """Makes a free volume a disk of 16 MiB, and reserves it for the pod."""
+    free = next(pv for pv in namespace.get("pv")["items"] if "claimRef" not in pv["spec"])
+    (term,) = free["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"]
+    worker = term["matchExpressions"][0]["values"][0]
     pid = Path(os.environ["WORK"], "state", worker, "pid").read_text().strip()
-    script = 'cd "$0" && mount -t tmpfs -o size=16m disk "$0" && cp -a . "$0"'
-    subprocess.run(["nsenter", "--mount", "--target", pid, "sh", "-c", script, path], check=True)
-    namespace.replace(FULL)
+    mount = ["mount", "-t", "tmpfs", "-o", "size=16m", "disk", free["spec"]["local"]["path"]]
+    subprocess.run(["nsenter", "--mount", "--target", pid, *mount], check=True)
+    claim = {"spec": {"claimRef": {"namespace": namespace.name, "name": f"data-{FULL}"}}}
+    namespace.kubectl("patch", "pv", free["metadata"]["name"], f"--patch={json.dumps(claim)}")
 
 
 @pytest.mark.skipif(not os.getenv("E2E_POWER"), reason="needs the cluster from packages")
@@ -39,10 +44,10 @@ def shrink_disk(namespace: Namespace) -> None:
 def test_a_full_volume_is_replaced(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader, restarts: bool
 ) -> None:
+    reserve_small_disk(namespace)
     cluster.succeed(*cluster.installation())
     assert namespace.ask(FIRST, "/orders", "PUT")["ok"]
-    shrink_disk(namespace)
-    namespace.bash(FULL, "cat /dev/zero >/opt/couchdb/data/filler || true")
+    namespace.bash(FULL, FILL)
     namespace.ask(FIRST, "/orders/_bulk_docs", "POST", {"docs": [{}] * DOCUMENTS})
     assert f"The disks of these pods are full: {FULL}" in reader.fail(PAGE, DISK)
     namespace.couchdiscover("run", "--statefulset=db-couchdb", "--timeout=15s")  # as the CronJob
