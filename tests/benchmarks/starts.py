@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from couchdiscover_sandbox.real import RealNode
 from tests.benchmarks.databases import (
     HERE,
     Result,
@@ -103,13 +104,22 @@ def _take(turns: Turns, start: Callable[[Path | None], Result]) -> Results[Resul
 
 def _refill(sandbox: Sandbox, counts: Mapping[str, int], folder: Path | None) -> Start:
     _wait_until_idle(sandbox)
-    sandbox.replace(POD, data=False)
+    # As in the chart. Otherwise the client would open the node's indexes before `run` can close it.
+    sandbox.starts_closed = folder == HERE
+    sandbox.stop(POD)
+    sandbox.wipe(POD)
+    node = sandbox.nodes[POD]
+    assert isinstance(node, RealNode)
+    (node.folder / "default.d" / "starts-closed.ini").unlink(missing_ok=True)  # of the last turn
+    sandbox.initialize(POD)
+    sandbox.start(POD)
     began = time.monotonic()
     with using_views(sandbox, sandbox.pods[:2], writes=False) as clients:
         start = _start(sandbox, counts, folder)
         if folder is None:  # `run` also waits for the indexes
             wait_until_mapped(sandbox, POD, len(VIEWED) * VIEWED_DOCUMENTS)
             start = replace(start, seconds=time.monotonic() - began)
+    sandbox.end_initialization(POD)
     wrong = clients.wrong_after(began + GRACE_SECONDS)
     missing = count_missing_rows(sandbox, POD, VIEWED, VIEWED_DOCUMENTS)
     return replace(start, wrong_views=len(wrong), missing_rows=missing)
