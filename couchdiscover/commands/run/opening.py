@@ -20,25 +20,21 @@ docs/design/pod-start-design.md#a-node-starts-closed.
 """
 
 from collections.abc import Iterator
+from functools import partial
 
-from couchdiscover.cluster.nodes import Node
+from couchdiscover.cluster.nodes import MaintenanceOwner, Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run.empty_nodes import wait_for_earlier_cluster
 from couchdiscover.commands.run.repair import plan as repair_plan
-from couchdiscover.commands.run.repair.steps import (
-    AdmitNode,
-    BeginMaintenance,
-    CloseNode,
-    OpenNode,
-    RepairStep,
-)
+from couchdiscover.commands.run.repair.steps import AdmitNode, BeginMaintenance, OpenNode
+from couchdiscover.commands.run.steps import RunStep
 from couchdiscover.diagnose.volumes import lost_volumes, old_names_of
 from couchdiscover.engine.verdicts import Stage, Wait
 from couchdiscover.net.address import FORMER_PASSWORD
 from couchdiscover.observe.copies.outages import has_restarted
 
 
-def close_own_node(observation: Observation, previous: Observation | None) -> list[CloseNode]:
+def close_own_node(observation: Observation, previous: Observation | None) -> list[RunStep]:
     """Closes a member that has started open, when the run in its pod first sees it.
 
     Only a run in the pod does so, because Kubernetes repeats that run until it has opened the node.
@@ -54,7 +50,8 @@ def close_own_node(observation: Observation, previous: Observation | None) -> li
     # Otherwise `_wait_for_witness` could keep it closed for as long as a peer is down.
     can_reopen = node.has_verified_volume or not observation.unavailable
     is_due = has_started and is_open and observation.is_starting(node)
-    return [CloseNode(node.pod)] if is_due and is_old_member and can_reopen else []
+    step = BeginMaintenance(node.pod, MaintenanceOwner.START)
+    return [step] if is_due and is_old_member and can_reopen else []
 
 
 def admit_nodes(observation: Observation) -> Stage[AdmitNode | BeginMaintenance]:
@@ -76,16 +73,15 @@ def catching_up(observation: Observation) -> list[Node]:
     return [node for node in closed if _decide(observation, node) is None]
 
 
-def catch_up(observation: Observation, coordinator: Node) -> Iterator[Stage[RepairStep]]:
+def catch_up(observation: Observation, coordinator: Node) -> Iterator[Stage[RunStep]]:
     """Completes the copies of closed members, and then lets the peers use them."""
     if nodes := catching_up(observation):
         yield from repair_plan.complete_copies(observation, coordinator)
         # We have compared the `_security` of the copies that we have read. The others need a second
         # pass, because CouchDB repairs it only after the admission.
         step = AdmitNode if observation.copies.tally.synchronized else OpenNode
-        yield Stage(
-            [step(node.pod, repair_plan.busy_databases(observation, node)) for node in nodes]
-        )
+        busy = partial(repair_plan.busy_databases, observation)
+        yield Stage([step(node.pod, busy(node)) for node in nodes])
 
 
 def open_admitted_nodes(observation: Observation) -> Stage[OpenNode]:
@@ -96,16 +92,15 @@ def open_admitted_nodes(observation: Observation) -> Stage[OpenNode]:
     """
     coordinator = observation.coordinator
     members = observation.cluster_of(coordinator).nodes if coordinator else ()
-    may_be_behind = repair_plan.skips_maintenance(observation)
-    return Stage(
-        [
-            OpenNode(node.pod)
-            for node in observation.target_nodes
-            if node.awaits_opening and not node.awaits_admission
-            if node in members and node.finished and node.pod not in observation.missing_maps
-            if may_be_behind or not repair_plan.is_unproven(observation, node)
-        ]
-    )
+    admitted = (n for n in observation.target_nodes if n.awaits_opening and not n.awaits_admission)
+    joined = (node for node in admitted if node in members and node.finished)
+    return Stage([OpenNode(node.pod) for node in joined if not _is_behind(observation, node)])
+
+
+def _is_behind(observation: Observation, node: Node) -> bool:
+    will_wait = not repair_plan.skips_maintenance(observation)
+    lacks_maps = node.pod in observation.missing_maps
+    return lacks_maps or (will_wait and repair_plan.is_unproven(observation, node))
 
 
 def _decide(observation: Observation, node: Node) -> AdmitNode | BeginMaintenance | Wait | None:
@@ -120,12 +115,10 @@ def _decide(observation: Observation, node: Node) -> AdmitNode | BeginMaintenanc
     elif is_lost or could_be_behind:
         # This Job would not wait for the copies, so the run in that pod must decide.
         task = "to begin the refill of its lost volume" if is_lost else "to catch up"
-        return Wait(
-            {node.pod: task}, advice="If this lasts, read the log of couchdiscover in that pod."
-        )
-    return _wait_for_witness(observation, node) or (
-        None if could_be_behind else AdmitNode(node.pod)
-    )
+        advice = "If this lasts, read the log of couchdiscover in that pod."
+        return Wait({node.pod: task}, advice=advice)
+    admission = None if could_be_behind else AdmitNode(node.pod)
+    return _wait_for_witness(observation, node) or admission
 
 
 def _wait_for_witness(observation: Observation, node: Node) -> Wait | None:

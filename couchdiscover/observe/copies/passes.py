@@ -17,9 +17,7 @@ db-1999. The search reads the rest, and everything if the pass stalls.
 """
 
 import math
-from bisect import bisect_left
 from collections.abc import Iterable
-from itertools import chain
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -70,11 +68,15 @@ class Pass(Struct):
     target: str
     marks: list[Mark]
     """The marks that we have not seen removed, in the order of the databases."""
+    nodes: NodeNames
+    """The nodes that were reachable at its start."""
     closed: NodeNames
     """The nodes that were in maintenance mode at its start, and so could not vote on security."""
     advanced_at: float
     covered: FileSet | None = None
     """The files that all reachable peers have pushed. None until the pass is over."""
+    _dropped: set[str] = field(default_factory=set)
+    """Peers that have been away since. One that keeps restarting must not keep the node closed."""
     _reached: dict[str, str] = field(default_factory=dict)
     """By peer, the last database whose mark only a pass can have removed."""
     _pending: PendingChanges = field(default_factory=PendingChanges)
@@ -83,7 +85,8 @@ class Pass(Struct):
         """Reads how far the pass has come, and sets ``covered`` if it has ended or stalled."""
         if self.covered is not None:
             return
-        shared, before = shared_files(readers, self.target), len(self.marks)
+        self._dropped |= self.nodes - readers.names
+        shared, before = shared_files(readers, self.target, self._dropped), len(self.marks)
         self.marks = [mark for mark in self.marks if mark.transfer.source.node in shared]
         while self._drop_removed_marks(readers):
             pass
@@ -125,16 +128,14 @@ class Pass(Struct):
         return bool(sources)
 
 
-def shared_files(readers: Readers, target: str) -> dict[str, FileSet]:
+def shared_files(readers: Readers, target: str, without: Iterable[str] = ()) -> dict[str, FileSet]:
     """Returns the files that each reachable peer pushes to the node ``target``, if it has any."""
-    mapped_on = readers.observation.mapped_on
-    shared = {name: mapped_on(name) & mapped_on(target) for name in readers.names - {target}}
+    mapped_on, peers = readers.observation.mapped_on, readers.names - {target, *without}
+    shared = {name: mapped_on(name) & mapped_on(target) for name in peers}
     return {name: files for name, files in shared.items() if files}
 
 
 def _from(database: str, files: FileSet) -> FileSet:
     """Returns the files of this database, and of all later ones."""
-    names = files.databases
-    return FileSet(
-        chain.from_iterable(map(files.of_database, names[bisect_left(names, database) :]))
-    )
+    later = (name for name in files.databases if name >= database)
+    return FileSet(file for name in later for file in files.of_database(name))

@@ -63,10 +63,6 @@ class Event(Enum):
     """Another run has verified the copy's new volume, so it is an ordinary copy from now on."""
 
 
-COMPARED = tuple(need for need in MustVerify if need is not MustVerify.NOTHING)
-"""Copies with one of these values are compared with their sources, and passed to ``judge``."""
-
-
 def must_verify_after(need: MustVerify, event: Event) -> MustVerify:
     """Returns what must be verified of a copy after an event.
 

@@ -214,6 +214,23 @@ def test_all_pods_start_at_once(make_sandbox: Make) -> None:
 
 @simulated
 @pytest.mark.slow
+@pytest.mark.in_ci
+def test_a_peer_that_keeps_crashing_does_not_keep_the_node_closed(make_sandbox: Make) -> None:
+    sandbox = miss(with_databases(make_sandbox), ["db27"])
+    peer, began = sandbox.node("couchdb-1"), sandbox.network.now()
+
+    def crash_loop(_: Request) -> None:
+        seconds = sandbox.network.now() - began
+        should_run = seconds % 20 < 15 or seconds > 1000
+        if should_run != peer.running:
+            peer.start() if should_run else peer.stop()
+
+    come_back(sandbox, ["db27"], meanwhile=crash_loop)
+    assert sandbox.network.now() - began < 1000, "it was opened only after the last crash"
+
+
+@simulated
+@pytest.mark.slow
 def test_a_node_whose_peers_are_down_needs_no_pass(make_sandbox: Make) -> None:
     sandbox = with_databases(make_sandbox)
     for pod in sandbox.pods:

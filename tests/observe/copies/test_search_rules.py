@@ -4,7 +4,6 @@ The search begins with a sample, and widens if it finds a copy that is behind. I
 examines the copies of couchdb-2.
 """
 
-import math
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -50,7 +49,7 @@ def begin(nodes: FakeNodes, **fields: Any) -> Search:
 
 
 def read(search: Search, nodes: FakeNodes) -> list[Findings]:
-    return [*search.read_batches(nodes.readers, math.inf)]
+    return [*search.read_batches(nodes.readers)]
 
 
 def write(ordinal: int, title: str = "shop") -> Change:

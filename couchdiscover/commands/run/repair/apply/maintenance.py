@@ -38,23 +38,17 @@ from couchdiscover.observe.copies.outages import UPTIME_TOLERANCE_SECONDS
 MODE_SETTING = "couchdb", "maintenance_mode"
 
 
-def begin_maintenance(writer: NodeWriter, owner: MaintenanceOwner) -> None:
+def begin_maintenance(writer: NodeWriter, owner: MaintenanceOwner, *, is_on: bool = False) -> None:
     """Puts a node into maintenance mode on behalf of ``owner``.
 
     The owner is written before the mode, in case this run is killed in between. It is written again
-    afterwards, in case another run has just ended its own mode and cleared the owner.
+    afterwards, in case another run has just ended its own mode and cleared the owner. If the mode
+    ``is_on``, we only take it over, so that a late run cannot close a node that has been opened.
     """
+    if not is_on:
+        writer.set_in_memory(*MAINTENANCE_OWNER, owner)
+        writer.set_in_memory(*MODE_SETTING, owner.mode)
     writer.set_in_memory(*MAINTENANCE_OWNER, owner)
-    writer.set_in_memory(*MODE_SETTING, owner.mode)
-    writer.set_in_memory(*MAINTENANCE_OWNER, owner)
-
-
-def take_over_maintenance(writer: NodeWriter) -> None:
-    """Makes a refill the owner of the mode in which a node has started.
-
-    The mode itself is not written, so that a late run cannot close a node that has been opened.
-    """
-    writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.REFILL)
 
 
 def admit_node(writer: NodeWriter, uptime: float) -> None:

@@ -1,6 +1,9 @@
 """Starts a pass of CouchDB over all files of a node, as ``observe/copies/passes.py`` explains."""
 
 from contextlib import suppress
+from itertools import chain
+
+from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import checkpoint_name
 from couchdiscover.couch.answers import CouchFailure
@@ -8,6 +11,7 @@ from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.copies.passes import Mark, Pass, shared_files
+from couchdiscover.observe.copies.watch import CONNECTIONS
 from couchdiscover.observe.readers import Readers
 
 BETWEEN_MARKS, MARKS_AT_END = 50, 3
@@ -20,19 +24,19 @@ def start_pass(readers: Readers, target: str) -> Pass:
 
     A pass is only a shortcut, so a failure leaves it without marks, and the copies are then read.
     """
+    readers = replace(readers.with_relays(), connections=CONNECTIONS)
     observation, transfers = readers.observation, list[Transfer]()
     for peer, files in shared_files(readers, target).items():
         names = files.databases
-        chosen = (
-            files.of_database(name)[0] for name in {*names[::BETWEEN_MARKS], *names[-MARKS_AT_END:]}
-        )
-        transfers += [Transfer(Copy(peer, file), Copy(target, file)) for file in chosen]
-    infos = readers.ask_copies((copy for each in transfers for copy in each), NodeReader.file_info)
+        chosen = {*names[::BETWEEN_MARKS], *names[-MARKS_AT_END:]}
+        first_files = (files.of_database(name)[0] for name in chosen)
+        transfers += [Transfer(Copy(peer, file), Copy(target, file)) for file in first_files]
+    transfers.sort(key=lambda transfer: transfer.file)
+    infos = readers.ask_copies(chain(*transfers), NodeReader.file_info).values
     wanted = [
-        Mark(transfer, checkpoint_name(source, own), source.update_seq)
-        for transfer in sorted(transfers, key=lambda transfer: transfer.file)
-        if (source := infos.values.get(transfer.source))
-        and (own := infos.values.get(transfer.target))
+        Mark(Transfer(source, own), checkpoint_name(info, infos[own]), info.update_seq)
+        for source, own in transfers
+        if (info := infos.get(source)) and own in infos
     ]
     written = readers.ask(wanted, lambda _: target, _write_mark).values
     # Edits of `_nodes` on two nodes would conflict, so we use the same node as all our other edits.
@@ -43,7 +47,7 @@ def start_pass(readers: Readers, target: str) -> Pass:
         NodeWriter(readers.of_pod(editor.pod)).touch_member(target)
         marks = [mark for mark in wanted if written.get(mark)]
     closed = frozenset(node.name for node in observation.nodes if node.is_in_maintenance)
-    return Pass(target, marks, closed, readers.now())
+    return Pass(target, marks, readers.names, closed, readers.now())
 
 
 def _write_mark(reader: NodeReader, mark: Mark) -> bool:

@@ -11,6 +11,7 @@ abandon each further request almost at once, and CouchDB waits for all of them a
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
 from couchdiscover.couch.writer import NodeWriter
@@ -66,12 +67,11 @@ def try_pushes(writer: NodeWriter, databases: Sequence[str]) -> bool:
 
     Gives up at the first failure, and returns whether all requests have succeeded.
     """
-    try:
+    with suppress(CouchFailure):
         for database in databases:
             writer.sync_shards(database)
-    except CouchFailure:
-        return False
-    return True
+        return True
+    return False
 
 
 def _request_sync(writer: NodeWriter, database: str, abandon_after: float | None = None) -> bool:
