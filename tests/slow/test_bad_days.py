@@ -31,7 +31,7 @@ def test_a_random_history_loses_no_write_and_keeps_no_pod_down(
 
 def test_no_count_is_too_low_after_any_kind_of_restart(real_home: Path, tmp_path: Path) -> None:
     """On the last day, the pod that has missed writes starts beside peers that are closed too."""
-    days = "kill 0 seconds=20; crash 1 seconds=20; kill 2 seconds=25 + kill 0 at=15 + crash 1 at=15"
+    days = "kill 0 seconds=20; crash 1 seconds=20; kill 2 seconds=25 + kill 0 at=22 + crash 1 at=22"
     outcome = play(History.parse(f"slow=1: {days}"), real_home, tmp_path)
     assert not outcome.journal.faults, f"{outcome.report}\n\n{outcome.journal.file.read_text()}"
     assert outcome.journal.counts["counts"]

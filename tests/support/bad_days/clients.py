@@ -26,6 +26,10 @@ MEMBERS = {"admins": {"roles": ["_admin"]}, "members": {"names": ["shop"], "role
 PAUSE_SECONDS = 0.45
 """The pause between requests. Faster clients would outrun the slowed replication."""
 
+LONG_PAUSE_SECONDS = 3.0
+"""The pause while a closed node gets all writes through the slowed replication. If clients outrun
+that, ``run`` must open the node although it is behind, and the counts fail."""
+
 PATIENCE_SECONDS = 4.0
 """After this time a client gives up on a request, so that a frozen node does not stop it."""
 
@@ -71,8 +75,9 @@ class Client:
             lambda: self._write_batch(self._some_database(), BATCH): 12,
             lambda: self._purge(self._some_database()): 8,
         }
-        while not stop.wait(PAUSE_SECONDS):
-            if serving := self._cluster.serving:
+        cluster = self._cluster
+        while not stop.wait(LONG_PAUSE_SECONDS if cluster.is_catching_up_slowly else PAUSE_SECONDS):
+            if serving := cluster.serving:
                 self._pod = self._chance.choice(serving)
                 self._chance.choices([*weights], [*weights.values()])[0]()
 

@@ -4,6 +4,7 @@ The commands are ordinary processes with the program's own timeouts. The fork se
 tests stretches these timeouts, so a frozen node would only look slow to it.
 """
 
+import math
 import os
 import re
 import signal
@@ -75,6 +76,12 @@ class Cluster:
     def serving(self) -> list[str]:
         """The pods that are Ready and not frozen."""
         return sorted(self._serving.copy())
+
+    @property
+    def is_catching_up_slowly(self) -> bool:
+        """Whether a starting node depends on the slowed replication for all new writes."""
+        is_starting = any(one.responds_since < one.ended == math.inf for one in self.absences)
+        return is_starting and bool(self._settings.slow)
 
     def close(self) -> None:
         """Interrupts the events and commands that are still running."""

@@ -63,8 +63,9 @@ class Counts:
             count = self._wrong.get()
             limits = [excuse_of_count(count, one, self._cluster.absences) for one in count.findings]
             if None in limits:
-                at = self._journal.seconds(count.received)
-                faults.append(f"{count.listing} at {at:.1f}: {count.findings[limits.index(None)]}")
+                finding = count.findings[limits.index(None)]
+                at, since = map(self._journal.seconds, (count.received, finding.written))
+                faults.append(f"{count.listing} at {at:.1f}: {finding}, written at {since:.1f}")
                 self._journal.say(f"{faults[-1]}, and {limits.count(None) - 1} more")
             for limit in filter(None, {*limits}):
                 self._journal.count(f"counts excused by {limit.name}")

@@ -67,6 +67,11 @@ class Finding:
         return self.register.due(self.moment)
 
     @property
+    def written(self) -> float:
+        """When the missed write was acknowledged."""
+        return self.due.acknowledged if self.due else math.nan
+
+    @property
     def is_document(self) -> bool:
         """Whether the value is an ordinary document, which CouchDB replicates."""
         return bool(self.name) and not self.name.startswith((LOCAL, SECURITY))
