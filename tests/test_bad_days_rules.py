@@ -201,3 +201,9 @@ def test_only_an_added_pod_may_be_without_data_in_the_end() -> None:
     warning = "Nodes have no data: {}. Run `couchdiscover rebalance`."
     assert excuse_of_warning(warning.format(WITHOUT_COPY), [WITHOUT_COPY])
     assert not excuse_of_warning(warning.format(PEER), [WITHOUT_COPY])
+
+
+def test_files_may_stay_behind_only_on_a_pod_that_could_miss_their_deletion() -> None:
+    warning = f"Files that no shard map names could…: ann1 (shards/0-f/ann1.17 on {PEER}). Before…"
+    assert excuse_of_warning(warning, [], {("ann1", PEER)}) is Limit.FILES_STAY
+    assert not excuse_of_warning(warning, [], {("ann1", OWN), ("ann2", PEER)})

@@ -1,6 +1,7 @@
 """The only excuses for a wrong value or a warning, and the conditions under which each applies."""
 
 import math
+import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum
@@ -21,6 +22,7 @@ class Limit(Enum):
     SECURITY_RESET = "limits.md", "to administrators only, if another pod was down when it was set"
     NEW_NODE_WITHOUT_DATA = "limits.md", "so new nodes get no existing databases"
     PURGE_IS_LATE = "limits.md", "can still list a document that was purged while it was down"
+    FILES_STAY = "problems.md", "database is deleted, its files stay behind"
     PURGE_UNDONE = "scaling-reference.md", "document back from another copy also without a move"
 
 
@@ -161,8 +163,16 @@ def excuse_at_start(
     return None
 
 
-def excuse_of_warning(warning: str, added: Collection[str]) -> Limit | None:
-    """Returns the limit by which the last ``check`` may warn, after these pods were added."""
+def excuse_of_warning(
+    warning: str, added: Collection[str], missed_deletions: Collection[tuple[str, str]] = ()
+) -> Limit | None:
+    """Returns the limit by which the last ``check`` may warn, after these pods were added.
+
+    ``missed_deletions`` pairs each deleted database with each pod that was away at the time.
+    """
+    if warning.startswith("Files that no shard map names"):
+        listed = re.findall(r"(\w+) \(shards/\S+ on (couchdb-\d)", warning)
+        return Limit.FILES_STAY if listed and {*listed} <= {*missed_deletions} else None
     if any(warning.startswith(f"Nodes have no data: {pod}.") for pod in added):
         return Limit.NEW_NODE_WITHOUT_DATA
     return None

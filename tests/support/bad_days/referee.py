@@ -144,9 +144,16 @@ class Referee:
     def _judge_check(self, *words: str) -> None:
         """Tries several times, because a node on a busy machine can miss a request's timeout."""
         added = self._sandbox.pods[PODS:]
+        missed = {
+            (name, absence.pod)
+            for name, database in self._ledger.databases.items()
+            for write in database.existence.writes
+            for absence in self._cluster.absences
+            if write.value is None and absence.could_miss(write)
+        }
         for _ in range(ATTEMPTS):
             result = self._cluster.run(words)
-            excuses = [excuse_of_warning(warning, added) for warning in result.json["warnings"]]
+            excuses = [excuse_of_warning(text, added, missed) for text in result.json["warnings"]]
             if result.code == 0 and all(excuses):
                 return
             time.sleep(ROUND_SECONDS)
