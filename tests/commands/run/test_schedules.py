@@ -16,6 +16,7 @@ from couchdiscover.commands.run import plan
 from couchdiscover.commands.run.creation_lock import CreationLock
 from couchdiscover.diagnose.identity import Repair
 from couchdiscover.engine.second_look import SecondLook
+from couchdiscover.observe.copies import watch
 from tests.support.checks.guard import DRAWS, random_for
 from tests.support.manifests.examples import ROOT
 from tests.support.running.runs import form_cluster
@@ -144,3 +145,12 @@ def test_the_schedules_need_each_rule(rule: str, monkeypatch: pytest.MonkeyPatch
             play(seed)
             return
     pytest.fail("No schedule needs this rule.")
+
+
+@pytest.mark.slow
+def test_the_schedules_notice_a_starting_pod_with_outvoted_permissions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(watch, "find_unequal_security", lambda *_: {})
+    faults = (Schedule(seed).play().faults for seed in range(7, 100, len(CASES)))
+    assert any("lacks the _security of most copies" in str(fault) for fault in faults)
