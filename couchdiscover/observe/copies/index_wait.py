@@ -45,7 +45,7 @@ INDEXER_DELAY = 65.0
 BUILD_START_SECONDS = 2.0
 """The time that we allow between a pass and the listing of its builds."""
 
-RETRY_SECONDS = 5.0
+INDEXER_RETRY_SECONDS = 5.0
 """After a build has failed, the indexer waits this long before it puts the copy into its queue."""
 
 SECONDS_PER_PASS = 0.1
@@ -193,7 +193,7 @@ class IndexWait:
         else:
             self._failures[index] += 1
         # The index needs another pass.
-        self._quiet_at = now + RETRY_SECONDS + BUILD_START_SECONDS
+        self._quiet_at = now + INDEXER_RETRY_SECONDS + BUILD_START_SECONDS
         self._begun.discard(index)
         self._passes.pop(index.copy, None)
         if self._failures[index] < MAX_FAILURES:

@@ -14,7 +14,7 @@ from tests.support.running.processes import Result
 class Limit(Enum):
     """A case in which couchdiscover promises less. The value is a quote from limits.md."""
 
-    PEERS_DOWN = "becomes Ready while its peers are down"
+    PEERS_DOWN = "whose peers are all unavailable opens with the copies that it has"
     NEW_STATEFULSET = "In a StatefulSet's first hour"
     UNSEEN_CLUSTER = "other pods can join the second cluster"
     PASSED_OVER = "an empty first pod then stays outside the cluster"

@@ -17,7 +17,12 @@ about to replace a value. See docs/design/pod-start-design.md#waiting-for-indexe
 
 from couchdiscover.cluster.nodes import ALL_CHANNELS, UNSET, Indexer
 from couchdiscover.couch.writer import NodeWriter
-from couchdiscover.observe.config import BATCH, INCREMENTAL, config_of, replaced_channels
+from couchdiscover.observe.config import (
+    BATCH_LIMIT,
+    INCREMENTAL_LIMIT,
+    config_of,
+    replaced_channels,
+)
 
 
 def set_indexer(writer: NodeWriter, wanted: Indexer) -> None:
@@ -28,12 +33,12 @@ def set_indexer(writer: NodeWriter, wanted: Indexer) -> None:
     """
     sections = writer.config()
     config, ken = config_of(sections), {**sections.get("ken", {}), **replaced_channels(sections)}
-    usual = ken.get(BATCH, UNSET).replace(UNSET, "20")
+    usual = ken.get(BATCH_LIMIT, UNSET).replace(UNSET, "20")
     # Without batch channels, the user does not want big builds in the background.
     has_channels = usual.isdecimal() and 0 < int(usual) < ALL_CHANNELS
     if config.is_refilling and has_channels and wanted == config.indexer + 1:
-        rest = {INCREMENTAL: -2 * ALL_CHANNELS}
-        build = {BATCH: ALL_CHANNELS, INCREMENTAL: int(usual) - ALL_CHANNELS}
+        rest = {INCREMENTAL_LIMIT: -2 * ALL_CHANNELS}
+        build = {BATCH_LIMIT: ALL_CHANNELS, INCREMENTAL_LIMIT: int(usual) - ALL_CHANNELS}
         for key, value in (rest if wanted is Indexer.RESTING else build).items():
             writer.set_in_memory("couchdiscover", key, ken.get(key, UNSET))
             writer.set_in_memory("ken", key, str(value), decided_on=sections)
