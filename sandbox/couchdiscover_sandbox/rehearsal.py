@@ -157,7 +157,7 @@ def _sandbox(
         pace=pace,
     )
     scripts = (word for init in spec.template.spec.init_containers for word in init.command)
-    sandbox.closes_new_volumes = any("new_volume = true" in script for script in scripts)
+    sandbox.starts_closed = any("maintenance = start" in script for script in scripts)
     return sandbox
 
 
