@@ -166,7 +166,8 @@ def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox: Make) -> Non
 
 
 @pytest.mark.slow
-def test_two_copies_that_a_run_has_found_behind_do_not_count(make_sandbox: Make) -> None:
+def test_the_answer_does_not_cover_a_write_that_only_the_dead_pod_has(make_sandbox: Make) -> None:
+    """That write got status 202, and the two other copies agree with each other."""
     sandbox = with_settled_orders(make_sandbox)
     separate(sandbox, DEAD_POD)
     put(sandbox, DEAD_POD, "/orders/missed", {})
@@ -175,7 +176,7 @@ def test_two_copies_that_a_run_has_found_behind_do_not_count(make_sandbox: Make)
     reconnect(sandbox, DEAD_POD)
     run(sandbox, "--timeout=20s").expect(4)
     sandbox.stop(DEAD_POD)
-    assert_unknown(sandbox, "verified: orders.")
+    assert check(sandbox)["message"] == YES
 
 
 def test_a_single_other_copy_could_have_missed_writes(newest_or_real: Make) -> None:

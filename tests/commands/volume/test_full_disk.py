@@ -51,6 +51,20 @@ def test_a_full_volume_is_replaced_after_run_has_failed(
     assert f"missed-by-{FULL}" in ids_in(storage, pod=FULL)
 
 
+def test_a_running_pod_keeps_its_volume_while_both_others_lack_its_write(
+    make_sandbox: Make,
+) -> None:
+    storage = with_storage(make_sandbox)
+    sandbox = storage.sandbox
+    for pod in (HEALTHY, OTHER):
+        sandbox.pause_replication(pod)
+        sandbox.stop(pod)
+    put(sandbox, FULL, "/orders/only", {})
+    for pod in (HEALTHY, OTHER):
+        sandbox.start(pod)
+    volume(storage, "replace", FULL).expect(6, "Nothing was changed", "--accept-data-loss")
+
+
 @pytest.mark.parametrize("state", ["open", "closed", "nolb"])
 def test_a_volume_is_kept_until_another_node_has_caught_up(make_sandbox: Make, state: str) -> None:
     storage = with_storage(make_sandbox)
