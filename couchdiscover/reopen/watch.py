@@ -12,7 +12,9 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
+from pathlib import Path
 
 OPEN, CLOSED = "ok", "maintenance_mode"
 """Two statuses of ``/_up``. A third, the "nolb" of a drain, needs no run."""
@@ -27,6 +29,11 @@ BUSY_POLL_SECONDS = 0.2
 STOP_SECONDS = 3.0
 """How long we outlive SIGTERM. Kubernetes stops a sidecar such as CouchDB only after the ordinary
 containers, so this gives the Service time to stop routing clients to the pod."""
+
+UNFINISHED = Path("/dev/shm/couchdiscover-unfinished")  # noqa: S108 - only this pod sees it
+"""Exists from the start of a run until it exits by itself. A run that was killed can have opened
+the node without giving up its mode, so we repeat it. The folder outlives our container, and is
+writable even if its other files are not."""
 
 
 class Probe:
@@ -59,10 +66,11 @@ class Probe:
 class Trigger:
     """Decides from the successive results of ``Probe.status`` when a run is due."""
 
-    def __init__(self, first_status: str | None) -> None:
+    def __init__(self, first_status: str | None, *, was_killed: bool = False) -> None:
         self._status = first_status
         # The initContainer has just opened the node, unless this container has been restarted.
         self._reason = "" if first_status == OPEN else "CouchDB is not open"
+        self._reason = "The last run was killed" if was_killed else self._reason
         self._may_repeat = False
 
     def note(self, status: str | None) -> None:
@@ -97,15 +105,21 @@ def supervise(probe: Probe, command: Sequence[str]) -> int:
     """
     run: subprocess.Popen[bytes] | None = None
     try:
-        trigger = Trigger(status := probe.status())
+        trigger = Trigger(status := probe.status(), was_killed=UNFINISHED.exists())
         while True:
             if run is None and (reason := trigger.take_reason()):
                 sys.stderr.write(f"{reason}. Executing `couchdiscover run`.\n")
+                with suppress(OSError):  # opening the node matters more
+                    UNFINISHED.touch()
                 run = subprocess.Popen(command)  # noqa: S603 - our own program
             _pause(probe, run, POLL_SECONDS if status is not None else BUSY_POLL_SECONDS)
             if run and (code := run.poll()) is not None:
+                if code < 0:
+                    return 128 - code  # as a shell reports a signal
+                with suppress(OSError):
+                    UNFINISHED.unlink()
                 if code:
-                    return code if code > 0 else 128 - code  # as a shell reports a signal
+                    return code
                 sys.stderr.write("`couchdiscover run` has finished. Watching CouchDB again.\n")
                 run = None
             trigger.note(status := probe.status())

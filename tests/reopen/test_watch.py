@@ -53,6 +53,11 @@ def test_a_restart_during_a_run_causes_another() -> None:
     assert trigger.take_reason() == "CouchDB has restarted"
 
 
+@pytest.fixture(autouse=True)
+def _own_shared_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch, "UNFINISHED", tmp_path / "unfinished")
+
+
 @pytest.fixture
 def server() -> Iterator[socket.socket]:
     with socket.create_server(("127.0.0.1", 0)) as listening:
@@ -84,6 +89,15 @@ def test_a_restart_is_noticed_at_once_and_a_failed_run_ends_the_container(
         answer(server, b'{"status": "ok"}').close()
         with answer(server, b"no JSON"):
             assert ended.result(30) == code
+    assert watch.UNFINISHED.exists() == (code == 137)
+
+
+def test_a_killed_run_is_repeated_although_the_node_is_open(server: socket.socket) -> None:
+    watch.UNFINISHED.touch()
+    with ThreadPoolExecutor() as pool:
+        ended = pool.submit(supervise, Probe(server.getsockname()[1]), ["sh", "-c", "exit 5"])
+        with answer(server, b'{"status": "ok"}'):
+            assert ended.result(30) == 5
 
 
 class StoppedProbe(Probe):

@@ -49,7 +49,7 @@ def close_own_node(observation: Observation, previous: Observation | None) -> li
     is_old_member = not node.is_standalone and node.dbs_seq > 0 and not old_names_of(node)
     # Otherwise `_wait_for_witness` could keep it closed for as long as a peer is down.
     can_reopen = node.has_verified_volume or not observation.unavailable
-    is_due = has_started and is_open and observation.is_starting(node)
+    is_due = has_started and is_open and not observation.topology.is_ready(node.pod)
     step = BeginMaintenance(node.pod, MaintenanceOwner.START)
     return [step] if is_due and is_old_member and can_reopen else []
 

@@ -49,10 +49,8 @@ def test_reopen_runs_beside_the_drain_and_may_be_killed(make_sandbox: Make, writ
         assert node.maintenance == "true"
         reopened = scheduler.wait(scheduler.start("run", pod=NEW, writes=writes))
         assert reopened.code in (0, KILLED), reopened.err
-        if node.maintenance != "false":  # a restarted `reopen` leaves an open node alone
+        if reopened.code == KILLED:
             scheduler.wait(scheduler.start("run", pod=NEW)).expect(0)
-        elif node.config.get("couchdiscover", "maintenance") == "start":
-            scheduler.wait(scheduler.start("run")).expect(0)  # as the drain's log advises
         scheduler.wait(drain).expect(0)
     assert node.maintenance == "false"
     assert not guard.harmful
