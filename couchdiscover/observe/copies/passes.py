@@ -17,7 +17,7 @@ db-1999. The search reads the rest, and everything if the pass stalls.
 """
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -28,6 +28,7 @@ from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import NodeNames, Transfer
 from couchdiscover.observe.copies.comparison import read_counts
 from couchdiscover.observe.readers import Readers
+from couchdiscover.output.progress import Progress, Work
 
 POLLED = 8
 """How many marks we read at once."""
@@ -68,6 +69,8 @@ class Pass(Struct):
     target: str
     marks: list[Mark]
     """The marks that we have not seen removed, in the order of the databases."""
+    total: int
+    """How many marks we have written."""
     nodes: NodeNames
     """The nodes that were reachable at its start."""
     closed: NodeNames
@@ -106,6 +109,12 @@ class Pass(Struct):
     def progress_at(self) -> float:
         """When a mark was last removed, or the backlog has shrunk."""
         return max(self.advanced_at, self._pending.shrank_at)
+
+    def progress(self) -> Iterator[Progress]:
+        """Yields what the log shows of a running pass, and what extends the timeout."""
+        if self.covered is None:
+            yield Progress(Work.SYNCHRONIZING, len(self.marks), self.total, "checkpoints")
+            yield Progress.reached(Work.CATCHING_UP, self.progress_at)
 
     def _drop_removed_marks(self, readers: Readers) -> bool:
         """Reads the first marks and a sample of the others, and returns whether any is gone."""

@@ -112,6 +112,7 @@ def test_one_database_that_is_behind_keeps_the_node_closed(
     modes = [kind for kind in ended.step_kinds if kind.endswith("_node")]
     assert modes == ["sync_node", "admit_new_node", "sync_node", "open_new_node"]
     assert "sync_shards" not in ended.step_kinds
+    assert " checkpoints done, 0 left" in ended.err
 
 
 @simulated

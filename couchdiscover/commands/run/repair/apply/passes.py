@@ -47,7 +47,7 @@ def start_pass(readers: Readers, target: str) -> Pass:
         NodeWriter(readers.of_pod(editor.pod)).touch_member(target)
         marks = [mark for mark in wanted if written.get(mark)]
     closed = frozenset(node.name for node in observation.nodes if node.is_in_maintenance)
-    return Pass(target, marks, readers.names, closed, readers.now())
+    return Pass(target, marks, len(marks), readers.names, closed, readers.now())
 
 
 def _write_mark(reader: NodeReader, mark: Mark) -> bool:
