@@ -34,6 +34,7 @@ from tests.support.running.processes import MAX_SECONDS
 from tests.support.running.usage import Usage, processor_seconds
 from tests.support.setups.nodes import ask, send_request
 from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.starts import start_like_the_chart
 from tests.support.waiting import wait_until
 
 Result = TypeVar("Result")
@@ -110,12 +111,20 @@ def _read(sandbox: Sandbox, work: Work, folder: Path) -> Usage:
     return measure(sandbox, work.words, pod=work.pod, folder=folder)
 
 
+def _start_closed(sandbox: Sandbox, folder: Path) -> Usage:
+    start_like_the_chart(sandbox, "couchdb-1")
+    return measure(sandbox, ["run"], pod="couchdb-1", folder=folder)
+
+
 def read_simulated(turns: Turns, databases: int) -> list[Row]:
     """Measures the memory and the processor time of ``run`` and ``check`` on three nodes."""
     rows = []
-    with cluster_for(Work.JOB, databases) as sandbox:
-        for work, title in TITLES.items():
-            results = turns.take(partial(_read, sandbox, work))
+    # Without documents, there would be no checkpoints by which a starting pod follows CouchDB.
+    with cluster_for(Work.JOB, databases, documents=2) as sandbox:
+        cases = {title: turns.take(partial(_read, sandbox, work)) for work, title in TITLES.items()}
+        alone = Turns(turns.runs, None)  # another version may not open a closed node
+        cases["`run` in a starting pod"] = alone.take(partial(_start_closed, sandbox))
+        for title, results in cases.items():
             compare = partial(results.rows, f"{title}, {databases:,} simulated databases")
             rows += compare("peak memory", lambda usage: usage.memory, "MiB")
             rows += compare("processor time", lambda usage: usage.cost.cpu, "s")
