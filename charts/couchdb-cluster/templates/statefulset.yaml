@@ -167,7 +167,7 @@ spec:
             {{- end }}
             - name: ERL_FLAGS
               value: {{ quote $flags }}
-          # There is no startupProbe, so that couchdiscover starts while CouchDB boots.
+          # A startupProbe would delay couchdiscover until CouchDB has booted, so we have none.
           readinessProbe:
             httpGet:
               path: /_up

@@ -99,7 +99,7 @@ class IndexWait:
         self.queryable = CopySet(filter(self._stores_its_views, self.unbuilt if views else ()))
         """The copies whose views the caller can build by a query, which is no sign of a pass."""
         self.rested, self.unopened = CopySet(), CopySet()
-        """The rested copies, and those of them whose pass has yet to open an index."""
+        """The copies that had no index when they were complete, and those that still lack one."""
         self._filled_at = filled_at
         self._all_filled_at = self._ends_at = math.inf
         self._listed_at = self._quiet_at = -math.inf
