@@ -9,8 +9,10 @@ only saves memory: a number is never released, and does not prove that its datab
 """
 
 from array import array
-from collections.abc import Sequence
+from collections.abc import MutableSequence, Sequence
 from threading import Lock
+
+_FREE = -1
 
 
 class _Texts:
@@ -19,7 +21,7 @@ class _Texts:
     def __init__(self) -> None:
         self._bytes = bytearray()
         # Text i lies between the offsets at i and i + 1, so there is one more offset than texts.
-        self._starts = array("L", [0])
+        self._starts = array("I", [0])
 
     def append(self, text: str) -> int:
         """Adds a text, and returns its index."""
@@ -42,9 +44,9 @@ class Catalog:
         self._lock = Lock()
         self._names = list[str]()
         self._suffixes = _Texts()
-        # Most names have only one number, so only re-created databases pay for a tuple.
-        self._first_numbers = dict[str, int]()
-        self._later_numbers = dict[str, tuple[int, ...]]()
+        # A hash table from names to numbers, with linear probing, which is at most half full. A
+        # dict would need 6 MiB more for 100,000 databases, because it makes each number an object.
+        self._slots, self._used = array("i", [_FREE]) * 1024, 0
         self._revisions = _Texts()
         self._last_revisions = array("I")  # by database number, an index into `_revisions`
         self._no_revision = self._revisions.append("")
@@ -53,9 +55,14 @@ class Catalog:
         return len(self._names)
 
     def numbers(self, name: str) -> Sequence[int]:
-        """Returns the numbers of all databases with this name."""
-        first = self._first_numbers.get(name)
-        return () if first is None else (first, *self._later_numbers.get(name, ()))
+        """Returns the numbers of all databases with this name, in no particular order."""
+        slots, found = self._slots, []
+        slot = hash(name) % len(slots)
+        while (number := slots[slot]) != _FREE:
+            if self._names[number] == name:
+                found.append(number)
+            slot -= 1  # a negative index wraps around
+        return found
 
     def find(self, name: str, suffix: str) -> int | None:
         """Returns the number of a database, None if it has none yet."""
@@ -66,24 +73,31 @@ class Catalog:
 
     def register(self, name: str, suffix: str) -> int:
         """Returns the number of a database, and assigns the next free number if it has none yet."""
-        number = self._first_numbers.get(name)
-        if number is not None and self._suffixes[number] == suffix:
+        if (number := self.find(name, suffix)) is not None:
             return number  # the usual case, for each file of each node
         with self._lock:
-            # It may have another suffix, or another thread may just have registered it.
-            number = self.find(name, suffix)
+            number = self.find(name, suffix)  # another thread may just have registered it
             return self._append(name, suffix) if number is None else number
 
     def _append(self, name: str, suffix: str) -> int:
         number = self._suffixes.append(suffix)
         self._names.append(name)
         self._last_revisions.append(self._no_revision)
+        if 2 * self._used >= len(self._slots):
+            slots = array("i", [_FREE]) * (2 * len(self._slots))
+            for each in filter(_FREE.__ne__, self._slots):
+                self._insert(slots, each)
+            self._slots = slots
         # Publish the number last, because other threads look it up without taking the lock.
-        if name in self._first_numbers:
-            self._later_numbers[name] = (*self._later_numbers.get(name, ()), number)
-        else:
-            self._first_numbers[name] = number
+        self._insert(self._slots, number)
+        self._used += 1
         return number
+
+    def _insert(self, slots: MutableSequence[int], number: int) -> None:
+        slot = hash(self._names[number]) % len(slots)
+        while slots[slot] != _FREE:
+            slot -= 1
+        slots[slot] = number
 
     def name(self, number: int) -> str:
         """Returns the name of a database."""

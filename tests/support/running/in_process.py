@@ -77,7 +77,7 @@ def forgetting_databases() -> Iterator[None]:
     session would get slower and slower.
     """
     try:
-        with patch.dict(CATALOG._first_numbers), patch.dict(CATALOG._later_numbers):
+        with patch.multiple(CATALOG, _slots=CATALOG._slots[:], _used=CATALOG._used):
             yield
     finally:
         reader._known_files.clear()  # this cache refers to the removed catalog numbers
