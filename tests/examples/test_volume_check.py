@@ -17,7 +17,6 @@ import pytest
 import yaml
 
 from couchdiscover.reopen.ini import OUR_FILE, START_CLOSED
-from couchdiscover_sandbox.image import parse_ini
 from tests.support.manifests.examples import EXAMPLES
 from tests.support.manifests.helm import CLUSTER_CHART, render
 
@@ -173,7 +172,13 @@ def test_a_mode_in_the_values_does_not_get_our_owner(mode: str, is_ours: bool) -
     assert ("LOCAL_D" in str(pod["containers"])) is is_ours
 
 
-def test_the_example_starts_closed_like_the_chart() -> None:
-    (settings,) = (obj for obj in yaml.safe_load_all(EXAMPLE) if obj["kind"] == "ConfigMap")
-    ini = parse_ini(settings["data"]["settings.ini"])
-    assert parse_ini(START_CLOSED.decode()).items() <= ini.items()
+@pytest.mark.parametrize("saved", ["", "true"])
+def test_the_example_starts_closed_unless_the_user_has_saved_a_mode(
+    volume: Path, saved: str
+) -> None:
+    (statefulset,) = (obj for obj in yaml.safe_load_all(EXAMPLE) if obj["kind"] == "StatefulSet")
+    command = statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"]
+    (volume / "docker.ini").write_text(f"[couchdb]\nmaintenance_mode = {saved}\n")
+    variables = {"PATH": os.defpath, "POD": "a", "POD_IN_LABEL": "a", "LOCAL_D": str(volume)}
+    subprocess.run(command, env=variables, check=True)
+    assert (volume / OUR_FILE).read_bytes() == (b"" if saved else START_CLOSED)
