@@ -48,6 +48,9 @@ BUILD_START_SECONDS = 2.0
 INDEXER_RETRY_SECONDS = 5.0
 """After a build has failed, the indexer waits this long before it puts the copy into its queue."""
 
+IDLE_SECONDS = 10.0
+"""An indexer that has opened no copy and run no build for this long has an empty queue."""
+
 SECONDS_PER_PASS = 0.1
 """The time that we allow for one pass. The indexer makes them one after the other."""
 
@@ -229,6 +232,12 @@ class IndexWait:
     def building(self) -> CopySet:
         """The copies with a running build that we wait for."""
         return CopySet(copy_of(build.task) for build in self._running.values())
+
+    @property
+    def dropped(self) -> CopySet:
+        """The rested copies that an idle indexer has not opened."""
+        is_idle = self._listed_at >= self._ends_at - INDEXER_DELAY + IDLE_SECONDS
+        return self.unopened & self.unbuilt if is_idle else CopySet()
 
     @property
     def stuck(self) -> CopySet:

@@ -7,6 +7,7 @@ other pods report our values as a difference, or a node opens before an index ha
 from collections.abc import Mapping
 from functools import partial
 from itertools import count
+from urllib.parse import quote
 
 import pytest
 
@@ -207,9 +208,39 @@ def test_a_refill_of_real_nodes_misses_no_row(real_sandbox: Make) -> None:
     with repeating({partial(ask, sandbox, FIRST, "/app", "POST", {"n": 0}): 1.0}):
         ended = running.wait(600).expect(0)
     assert count_missing_rows(sandbox, POD, ["app"], documents) == 0
-    if "does not finish indexes on couchdb-2: sparse" in str(ended.json["warnings"]):
-        pytest.xfail("on a busy machine, the indexer can drop a small database, and we only warn")
     assert count_missing_rows(sandbox, POD, ["sparse"], 1) == 0
     assert "resume_indexer" in [step["step"] for step in ended.json["steps"]]
     assert ended.json["warnings"] == []
     assert ask(sandbox, POD, "/_node/_local/_config/ken") == OWN_LIMITS
+
+
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_a_copy_that_the_indexer_has_dropped_is_built_anyway(real_sandbox: Make) -> None:
+    """A small copy can be filled before the indexer has started. We imitate that by ken.ignore."""
+    sandbox = form_cluster(real_sandbox(3))
+    put(sandbox, FIRST, "/small?q=4")
+    store(partial(ask, sandbox), FIRST, "small", map(document, range(20)))
+    store(partial(ask, sandbox), FIRST, "small", [numbered_view(0), MANGO_INDEX])
+    files = [path for path in ask(sandbox, POD, "/_node/_local/_all_dbs") if "/small." in path]
+    changes = ask(sandbox, FIRST, "/small/_changes?style=all_docs")["results"]
+    ignored = [f"/_node/_local/_config/ken.ignore/{quote(path, safe='')}" for path in files]
+    ini = sandbox.nodes[POD].folder / "default.d" / "ignore.ini"
+    ini.parent.mkdir(exist_ok=True)
+    ini.write_text("[ken.ignore]\n" + "".join(f"{path} = true\n" for path in files))
+    sandbox.replace(POD, data=False)
+
+    def is_filled() -> bool:
+        present = set(ask(sandbox, POD, "/_node/_local/_all_dbs")) & set(files)
+        infos = [ask(sandbox, POD, f"/_node/_local/{quote(path, safe='')}") for path in present]
+        return sum(info["doc_count"] for info in infos) == len(changes)
+
+    wait_until(is_filled, 120)
+    for path in ignored:
+        put(sandbox, POD, path, "false")
+
+    assert run(sandbox, pod=POD).expect(0).json["warnings"] == []
+    assert count_missing_rows(sandbox, POD, ["small"], 20) == 0
+    after = ask(sandbox, FIRST, "/small/_changes?style=all_docs")["results"]
+    assert {c["id"]: c["changes"] for c in after} == {c["id"]: c["changes"] for c in changes}
+    run(sandbox, "check", "--all-copies", "--wait").expect(0)
