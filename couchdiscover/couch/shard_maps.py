@@ -122,7 +122,8 @@ class ShardMaps(Mapping[str, ShardMap]):
         moving = shard_map.moving
         moves = None if moving is None else tuple(moving.items())
         # A new field of `ShardMap` must be added to this key, unless it is stored by database.
-        key = (*shard_map.by_range.items(), shard_map.conflicting, shard_map.has_duplicates, moves)
+        flags = shard_map.conflicting, shard_map.has_duplicates
+        key = (*shard_map.by_range.items(), flags, moves, *shard_map.earlier.items())
         index = self._group_indexes.setdefault(key, len(self._groups))
         if index == len(self._groups):  # the layout is new
             layout = replace(shard_map, database="", suffix="", revision="")

@@ -156,10 +156,14 @@ class Nodes:
         ]
 
     def purges(self, size: int) -> list[Row]:
-        """Shows what it costs to compare all revisions of the ranges that have had purges."""
+        """Shows what it costs that a range forgets its purges before it moves."""
         data, move = Data(size, has_purges=True), partial(_rebalance, False)
         results = self._measure({"with purges": (data, move), NO_PURGES: (Data(size), move)})
-        return _rows(data.title, TIME, results, lambda fill: fill.seconds, {}) if results else []
+        return (
+            _rows(data.title, TIME, results, lambda fill: fill.seconds, {NO_PURGES: 2})
+            if results
+            else []
+        )
 
     def _measure(self, cases: Mapping[str, tuple[Data, Move]]) -> dict[str, list[Fill]]:
         """Without turns, it only fills the cache."""

@@ -83,7 +83,8 @@ class PhaseDisplay:
             case Apply(steps=[CopyShard() | DropCopy(), *_]):
                 self._enter(ShownPhase.COPYING)
             case Apply(steps=[RestartNode(following=following)]):
-                self._enter(ShownPhase.RESTARTING)
+                is_shown = ShownPhase.RESTARTING in self._phases  # a rebalance seldom restarts
+                self._enter(ShownPhase.RESTARTING if is_shown else ShownPhase.WAITING)
                 count = following + 1  # this node, and those that restart after it
                 self._display.show(Progress(Work.RESTARTING, left=count, total=count, unit="nodes"))
             case Apply(steps=[FinishMoves(has_moves=True)]):

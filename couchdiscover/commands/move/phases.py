@@ -19,21 +19,22 @@ if D is being emptied for removal, we also restart it, which ends all requests t
     40 s   D restarts (``RESTART_SECONDS``), after its pod has left the Service, if it can
     60 s   the wait ends (``REQUEST_SECONDS``), and the map can become A B C
 
+A rebalance needs no restart while the range keeps one of the copies that it had before, because a
+slow upload reaches that copy too. When the last of them leaves, all of their nodes restart.
+
 The move is stored in the shard map itself, as a ``NewCopy`` entry in ``moving``, so that any later
 run can continue it. The entry has no timestamp, because the clocks of two runs can differ, and a
 map can reach a node long after it was written. Instead, each run measures the wait itself, from the
 moment at which it first saw the map.
 
-Start reading at ``Phase``. This module does no I/O: from an *observation* (one reading of all
+This module does no I/O: from an *observation* (one reading of all
 nodes), ``continue_moves`` derives *stages*, each a group of changes (*steps*) or a wait. A move's
 ``file`` stands for one range of one database, on whichever node.
 """
 
 import math
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from enum import IntEnum, auto
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
@@ -58,7 +59,7 @@ CouchDB does not list its running requests, so we have to assume that none takes
 """
 
 RESTART_SECONDS = 40.0
-"""How far into that wait a drained source restarts, so that it is back when the wait ends.
+"""How far into that wait a source restarts, so that it is back when the wait ends.
 
 Restarting before the wait is over is safe: if the restart cuts off a write, the source has not
 confirmed that write, so no quorum has counted the source.
@@ -66,36 +67,6 @@ confirmed that write, so no quorum has counted the source.
 
 SERVICE_SECONDS = 3.0
 """How long we allow all Kubernetes nodes to stop sending connections to a pod that is not Ready."""
-
-
-class Phase(IntEnum):
-    """The phases of a move, in their order."""
-
-    FILLING = auto()
-    """The target's file is being filled. The shard map does not list it yet, so no client uses it.
-    If the fill is interrupted, the ``NewCopy`` entry is removed, and the move is planned again."""
-    WAITING_FOR_REQUESTS = auto()
-    """The shard map lists both copies, but requests that began earlier write only to the old
-    copies."""
-    RESTARTING_SOURCE = auto()
-    """The source restarts, which ends the requests that are still running on it. This only happens
-    to a node that is being emptied. The move then waits for the rest of ``REQUEST_SECONDS``."""
-    FINISHING = auto()
-    """Once the new copy is complete, the old copy is removed from the shard map, which ends the
-    move.
-
-    The old file stays on disk, and CouchDB normally replicates late writes from it to the new copy.
-    A drain also verifies this, and copies whatever is missing (``Mover._verify_drain``).
-    """
-
-
-class BegunMove(Struct, frozen=True):
-    """A move that is recorded in a shard map."""
-
-    new_copy: NewCopy
-    """The shard map's entry for the move."""
-    phase: Phase
-    """The phase that the move has reached."""
 
 
 def seconds_to_leave(topology: Topology) -> float:
@@ -110,41 +81,32 @@ def seconds_to_leave(topology: Topology) -> float:
     return topology.unready_after + SERVICE_SECONDS
 
 
-def find_begun_moves(
-    observation: Observation, to_restart: NodeNames, seconds_since_change: float
-) -> list[BegunMove]:
-    """Returns the moves that are recorded in the shard maps, each with its current phase.
+def nodes_to_restart(
+    source: str, owners: Collection[str], earlier: Collection[str], cordoned: NodeNames
+) -> NodeNames:
+    """Returns the nodes that must restart before ``source`` gives up its copy of a range.
 
-    Databases with the same *layout*, that is, the same ranges, nodes and moves, share their entries
-    in the result. ``seconds_since_change`` is how long the maps have certainly been unchanged, and
-    ``to_restart`` are the sources that must be restarted.
+    ``owners`` store the range now, and ``earlier`` stored it before the recent moves.
     """
-    # The uptime shows whether a source has had its restart. That is due 40 s after the change, but
-    # we accept any start later than 30 s after it. The 10 s in between cover differences between
-    # the clocks, and the age of the observation. For example, 50 s after the change, a node counts
-    # as restarted if its uptime is below 20 s.
-    uptime_limit = seconds_since_change - REQUEST_SECONDS / 2
-    restarted = {node.name for node in observation.nodes if node.uptime < uptime_limit}
-    not_restarted = (to_restart & observation.available_names) - restarted
-    # The restart step first takes the pod out of the Service, so it begins that much earlier.
-    restart_due_after = RESTART_SECONDS - seconds_to_leave(observation.topology)
+    keeps_earlier_copy = not {*owners}.difference([source]).isdisjoint(earlier)
+    return cordoned & {source} if keeps_earlier_copy else frozenset({source, *earlier})
 
-    def phase_of(new_copy: NewCopy, owners: Collection[str]) -> Phase:
-        if new_copy.target not in owners:
-            return Phase.FILLING
-        if not new_copy.removes_source:
-            return Phase.FINISHING  # no copy leaves the map, so no request can miss one
-        if new_copy.source in not_restarted and seconds_since_change >= restart_due_after:
-            return Phase.RESTARTING_SOURCE
-        if seconds_since_change < REQUEST_SECONDS:
-            return Phase.WAITING_FOR_REQUESTS
-        return Phase.FINISHING
 
-    return [
-        BegunMove(new_copy, phase_of(new_copy, layout.by_range.get(range_, ())))
-        for layout in observation.maps.layouts
-        for range_, new_copy in (layout.moving or {}).items()
-    ]
+def find_restarts(observation: Observation, cordoned: NodeNames) -> NodeNames:
+    """Returns the running nodes that must restart for the moves that have begun."""
+    names = set[str]()
+    for layout, range_, move in _begun_moves(observation):
+        owners = layout.by_range.get(range_, ())
+        if move.removes_source and move.target in owners:
+            earlier = layout.earlier.get(range_) or {*owners} - {move.target}
+            names |= nodes_to_restart(move.source, owners, earlier, cordoned)
+    return observation.available_names & names
+
+
+def _begun_moves(observation: Observation) -> Iterator[tuple[ShardMap, str, NewCopy]]:
+    """Yields each move with its range and *layout*, a shard map that databases can share."""
+    for layout in observation.maps.layouts:
+        yield from ((layout, *entry) for entry in (layout.moving or {}).items())
 
 
 def continue_moves(
@@ -154,28 +116,39 @@ def continue_moves(
 
     All moves go through a phase together. The caller carries out only the first stage and then
     plans again, so the later stages merely show a dry run what would follow.
+    ``seconds_since_change`` is how long the maps have certainly been unchanged.
 
     The last stage also cleans up. It removes the entries of interrupted fills, and *dead names*:
     node names in a shard map that belong to no member, running node or pod. Dead names alone are
     enough to cause this stage, provided that each range of their map has an available copy.
     """
-    moves = find_begun_moves(observation, to_restart, seconds_since_change)
-    waiting = [move for move in moves if move.phase is Phase.WAITING_FOR_REQUESTS]
-    sources = {move.new_copy.source for move in moves if move.phase is Phase.RESTARTING_SOURCE}
-    if waiting and not sources:
+    # The uptime shows whether a source has had its restart. That is due 40 s after the change, but
+    # we accept any start later than 30 s after it. The 10 s in between cover differences between
+    # the clocks, and the age of the observation. For example, 50 s after the change, a node counts
+    # as restarted if its uptime is below 20 s.
+    uptime_limit = seconds_since_change - REQUEST_SECONDS / 2
+    nodes = [n for n in observation.nodes if n.name in to_restart and n.uptime >= uptime_limit]
+    # The restart step first takes the pod out of the Service, so it begins that much earlier.
+    is_due = seconds_since_change >= RESTART_SECONDS - seconds_to_leave(observation.topology)
+    # The moves whose targets the shard maps list. The others are interrupted fills.
+    listed = [
+        move
+        for layout, range_, move in _begun_moves(observation)
+        if move.target in layout.by_range.get(range_, ())
+    ]
+    # If no copy leaves the map, no request can miss one.
+    if any(move.removes_source for move in listed) and not (nodes and is_due):
         yield Stage(wait=wait_for_requests(seconds_since_change))
-        # These restarts are not due yet. They are only listed so that a dry run shows them.
-        sources = {move.new_copy.source for move in waiting} & to_restart
-    nodes = [node for node in observation.nodes if node.name in sources]
     for number, node in enumerate(nodes, 1):  # one after the other
         yield Stage([RestartNode(node.pod, node.name, following=len(nodes) - number)])
     maps = observation.maps
     moving = maps.where(lambda layout: layout.moving is not None)
     with_dead = maps.where(lambda layout: _has_dead_names(observation, layout))
     if databases := tuple(sorted({*moving, *with_dead})):
-        pod = observation.first_node.pod
-        has_only_fills = not with_dead and all(move.phase is Phase.FILLING for move in moves)
-        kind = ClearFailedFills if has_only_fills else FinishMoves
+        pod, kind = (
+            observation.first_node.pod,
+            FinishMoves if listed or with_dead else ClearFailedFills,
+        )
         yield Stage([kind(pod, databases, has_moves=bool(moving), has_dead_nodes=bool(with_dead))])
 
 
@@ -227,10 +200,9 @@ def find_sources(observation: Observation) -> NodeNames:
     """Returns the running nodes that are about to give up a copy, because the shard map already
     lists the target of its move."""
     return observation.available_names.intersection(
-        new_copy.source
-        for layout in observation.maps.layouts
-        for range_, new_copy in (layout.moving or {}).items()
-        if new_copy.removes_source and new_copy.target in layout.by_range.get(range_, ())
+        move.source
+        for layout, range_, move in _begun_moves(observation)
+        if move.removes_source and move.target in layout.by_range.get(range_, ())
     )
 
 

@@ -8,7 +8,7 @@ a copy, or *drop* one: remove it without a replacement, because all nodes that s
 
 The summary also predicts restarts and waits. Moves run in *rounds*, with at most one move for each
 range. Before a round removes copies from the shard maps, it waits for *old requests*, which began
-with the previous maps. A drained node restarts during that wait, to end its own old requests.
+with the previous maps. Some nodes restart during that wait, to end their own old requests.
 
 It counts the databases that lose a copy, because their ``_changes`` feeds can start a range from
 zero (docs/reference/scaling-reference.md#feeds-and-replications).
@@ -128,10 +128,21 @@ def _restarts_by_round(observation: Observation, forecast: Forecast) -> list[Nod
     that only adds copies does not wait."""
     # If nodes are already giving up copies, those begun moves form a round of their own.
     rounds = [forecast.to_restart] if phases.find_sources(observation) else []
+    owners = dict[ShardFile, set[str]]()  # as the rounds so far leave them
     for moves in phases.rounds_of(forecast.moves, forecast.cordoned):
-        sources = frozenset(move.source for move in moves if move.removes_source)
-        if sources:
-            rounds.append(sources & forecast.cordoned)
+        restarts = []
+        for move in moves:
+            shard_map, range_ = observation.maps[move.file.database], move.file.range
+            now = phases.without_old_copies(shard_map).by_range.get(range_, ())
+            names = owners.setdefault(move.file, {*now})
+            names.add(move.target)
+            if move.removes_source:
+                earlier = shard_map.earlier.get(range_, now)
+                restarts.append(
+                    phases.nodes_to_restart(move.source, names, earlier, forecast.cordoned)
+                )
+                names.discard(move.source)
+        rounds += [frozenset().union(*restarts)] if restarts else []
     return rounds
 
 

@@ -14,6 +14,7 @@ import secrets
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from couchdiscover_sandbox.couchdb.documents import Document, Json, merge
@@ -83,6 +84,9 @@ def bounds(hash_range: str) -> tuple[int, int]:
     return int(low, 16), int(high, 16)
 
 
+PURGE_LIMIT = 1000
+
+
 class Purge(NamedTuple):
     """A record of a purge, which a file keeps so that replication can repeat it on other copies."""
 
@@ -108,6 +112,8 @@ class File:
         self.size = 0
         """In bytes. Each write makes the file longer."""
         self.purges: list[Purge] = []
+        """The purges that the file remembers, oldest first."""
+        self.compacted_seq = 0
         self.local: dict[str, Json] = {}
         """The local documents with ``_id`` and ``_rev``, by the id without ``_local/``."""
         self.settings: Json = {}
@@ -188,13 +194,13 @@ class File:
 
         A purge from another copy has a ``uuid``, and is applied only once.
         """
-        if any(purge.uuid == uuid for purge in self.purges):
+        if uuid and uuid in map(attrgetter("uuid"), self.purges):
             return []
         old = self.docs.get(doc_id)
         leaves = [leaf.name for leaf in old.leaves] if old is not None else []
         purged = [name for name in revisions if name in leaves]
         self.update_seq += 1
-        number = len(self.purges) + 1
+        number = self.purge_seq + 1
         self.purges.append(
             Purge(number, uuid or secrets.token_hex(16), doc_id, tuple(purged or revisions))
         )
@@ -203,6 +209,19 @@ class File:
             if (remaining := old.without(purged)) is not None:
                 self.put(remaining)
         return purged
+
+    @property
+    def purge_seq(self) -> int:
+        """The position of the last purge that the file remembers."""
+        return self.purges[-1].seq if self.purges else 0
+
+    def compact(self) -> None:
+        """Forgets the purges beyond ``_purged_infos_limit`` that each checkpoint has reached."""
+        reached = (body.get("purge_seq") for name, body in self.local.items() if "purge-" in name)
+        limit = self.settings.get("_purged_infos_limit", PURGE_LIMIT)
+        last = min([self.purge_seq - limit, *(seq for seq in reached if isinstance(seq, int))])
+        self.purges = [purge for purge in self.purges if purge.seq > last]
+        self.compacted_seq = self.update_seq
 
     def put_local(self, name: str, body: Mapping[str, Any]) -> str:
         """Stores a local document without checking its revision. Returns the new revision."""

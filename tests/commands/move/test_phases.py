@@ -8,9 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.commands.move.phases import (
-    Phase,
     continue_moves,
-    find_begun_moves,
     without_old_copies,
 )
 from couchdiscover.couch.answers import edited_map_document, shard_map_of
@@ -40,14 +38,13 @@ UNKNOWN_FORMAT_VERSION = 2
 
 
 @pytest.mark.parametrize(
-    ("new_copy", "to_restart", "seconds", "uptime", "phase", "stages"),
+    ("new_copy", "to_restart", "seconds", "uptime", "stages"),
     [
         pytest.param(
             replace(MOVING, target=f"fill1{PLACEHOLDER_SUFFIX}"),
-            names(0),
+            names(),
             JUST_CHANGED,
             LONG_RUNNING,
-            Phase.FILLING,
             "finish_move",
             id="a placeholder",
         ),
@@ -56,7 +53,6 @@ UNKNOWN_FORMAT_VERSION = 2
             names(0),
             JUST_BEFORE_RESTART,
             LONG_RUNNING,
-            Phase.WAITING_FOR_REQUESTS,
             "wait restart_node finish_move",
             id="just before the restart",
         ),
@@ -65,7 +61,6 @@ UNKNOWN_FORMAT_VERSION = 2
             names(0),
             RESTART_DUE,
             LONG_RUNNING,
-            Phase.RESTARTING_SOURCE,
             "restart_node finish_move",
             id="time for the restart",
         ),
@@ -74,8 +69,7 @@ UNKNOWN_FORMAT_VERSION = 2
             names(0),
             JUST_BEFORE_WAIT_ENDS,
             JUST_STARTED,
-            Phase.WAITING_FOR_REQUESTS,
-            "wait restart_node finish_move",
+            "wait finish_move",
             id="young nodes, with a restart",
         ),
         pytest.param(
@@ -83,7 +77,6 @@ UNKNOWN_FORMAT_VERSION = 2
             names(),
             JUST_BEFORE_WAIT_ENDS,
             JUST_STARTED,
-            Phase.WAITING_FOR_REQUESTS,
             "wait finish_move",
             id="young nodes, without a restart",
         ),
@@ -92,7 +85,6 @@ UNKNOWN_FORMAT_VERSION = 2
             names(),
             JUST_CHANGED,
             LONG_RUNNING,
-            Phase.WAITING_FOR_REQUESTS,
             "wait finish_move",
             id="just mapped, without a restart",
         ),
@@ -101,7 +93,6 @@ UNKNOWN_FORMAT_VERSION = 2
             names(0),
             WAIT_ENDS,
             LONG_RUNNING,
-            Phase.RESTARTING_SOURCE,
             "restart_node finish_move",
             id="the restart is overdue",
         ),
@@ -110,7 +101,6 @@ UNKNOWN_FORMAT_VERSION = 2
             names(0),
             AFTER_WAIT,
             STARTED_TOO_EARLY,
-            Phase.RESTARTING_SOURCE,
             "restart_node finish_move",
             id="restarted too early",
         ),
@@ -119,7 +109,6 @@ UNKNOWN_FORMAT_VERSION = 2
             names(0),
             AFTER_WAIT,
             JUST_STARTED,
-            Phase.FINISHING,
             "finish_move",
             id="restarted",
         ),
@@ -128,7 +117,6 @@ UNKNOWN_FORMAT_VERSION = 2
             names(),
             WAIT_ENDS,
             LONG_RUNNING,
-            Phase.FINISHING,
             "finish_move",
             id="waited long enough",
         ),
@@ -137,25 +125,24 @@ UNKNOWN_FORMAT_VERSION = 2
             names(),
             JUST_CHANGED,
             LONG_RUNNING,
-            Phase.FINISHING,
             "finish_move",
             id="the source keeps its copy",
         ),
     ],
 )
-def test_the_phase_and_remaining_stages_follow_from_time_and_uptime(
+def test_the_remaining_stages_follow_from_time_and_uptime(
     new_copy: NewCopy,
     to_restart: frozenset[str],
     seconds: float,
     uptime: float,
-    phase: Phase,
     stages: str,
 ) -> None:
     shard_map = replace(database("orders", 0, 1), moving={RANGE: new_copy})
     seen = observation(*cluster(0, 1, 2, maps=[shard_map], uptime=uptime))
-    assert [move.phase for move in find_begun_moves(seen, to_restart, seconds)] == [phase]
     left = continue_moves(seen, to_restart, seconds)
-    assert " ".join("wait" if stage.wait else stage.steps[0].key for stage in left) == stages
+    assert (
+        " ".join("wait" if stage.wait else stage.steps[0].key for stage in left if stage) == stages
+    )
 
 
 def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:

@@ -1,26 +1,30 @@
-"""What a move does in a range that has had purges.
+"""A range forgets its purges before it moves, so that no purge is ever applied twice.
 
-The simulator never compacts, so these tests plant the damage that a repeated purge does on real
-nodes (``scale/test_real_histories.py``).
+What could go wrong: a copy repeats a purge and loses a document that was created again, a new copy
+misses a purge, a move says that the purges are forgotten when they are not, or it never ends.
+``scale/test_real_histories.py`` has such cases on real nodes.
 """
 
 import json
+from itertools import count
 
 import pytest
+from msgspec import convert
 
-from couchdiscover.commands.move.phases import REQUEST_SECONDS
+from couchdiscover.cluster.copy_states import checkpoint_name
 from couchdiscover.couch.answers import MOVES_KEY
+from couchdiscover.couch.shards import FileInfo
 from couchdiscover_sandbox.couchdb.volume import File
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Request, Response
+from tests.support.checks.guard import run_and_kill
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod, write
-from tests.support.setups.move_trouble import fill_volume
 from tests.support.setups.nodes import Make, ask, intercept, put
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
-from tests.support.setups.storage import Storage
 
 FIRST, SECOND, NEW = (f"couchdb-{ordinal}" for ordinal in range(3))
+LIMIT = 10
 ERROR = Response(500, {"error": "error", "reason": "of the test"})
 
 
@@ -33,7 +37,8 @@ def before_a_third_copy(make: Make, purges: int = 1) -> Sandbox:
     """Returns three nodes, two of which store ``orders``. Its first documents were purged."""
     sandbox = form_cluster(make(2))
     put(sandbox, FIRST, "/orders?q=1&n=2")
-    write(sandbox, "orders", range(10))
+    put(sandbox, FIRST, "/orders/_purged_infos_limit", LIMIT)
+    write(sandbox, "orders", range(30))
     for number in range(purges):
         purge(sandbox, f"d{number}")
     sandbox.network.skip(60)
@@ -48,12 +53,6 @@ def files_of(sandbox: Sandbox) -> dict[str, File]:
     return {pod: files[path] for pod, files in shards for path in files if "/orders." in path}
 
 
-def pods_with_holds(sandbox: Sandbox) -> set[str]:
-    return {
-        pod for pod, file in files_of(sandbox).items() if "-couchdiscover" in str([*file.local])
-    }
-
-
 def replicate(sandbox: Sandbox) -> None:
     ask(sandbox, FIRST, "/orders/_sync_shards", "POST")
     sandbox.network.skip(60)
@@ -64,181 +63,224 @@ def lists_new_copy(request: Request) -> bool:
     return any(each["_id"] == "orders" and NEW in str(each.get(MOVES_KEY)) for each in maps)
 
 
-@pytest.mark.parametrize("is_killed", [False, True], ids=["one run", "killed at the edit"])
-@pytest.mark.parametrize("keeper", [FIRST, SECOND, NEW])
-def test_a_document_that_only_one_copy_has_kept_returns_to_all(
-    make_sandbox: Make, keeper: str, is_killed: bool
-) -> None:
-    sandbox, held = before_a_third_copy(make_sandbox), list[set[str]]()
-
-    def lose_a_document(_pod: str, request: Request) -> Wire | None:
-        if held:
-            return Wire(reset=True) if is_killed else None
-        if lists_new_copy(request):
-            sandbox.network.skip(60)  # all checkpoints are past the document now
-            held.append(pods_with_holds(sandbox))
-            for pod, file in files_of(sandbox).items():
-                if pod != keeper:
-                    file._forget("d5")
-        return None
-
-    intercept(sandbox, lose_a_document)
-    if is_killed:
-        run(sandbox, "rebalance", "--timeout=200s").expect(4)
-        sandbox.intercept = None
-    run(sandbox, "rebalance").expect(0)
-    assert held == [{FIRST, SECOND, NEW}]
-    assert [len(file.live) for file in files_of(sandbox).values()] == [9, 9, 9]
-    assert not pods_with_holds(sandbox)
+def real_purges(sandbox: Sandbox) -> set[str]:
+    files = files_of(sandbox).values()
+    return {purge.doc_id for file in files for purge in file.purges if purge.revisions}
 
 
-def test_a_purge_that_the_new_copy_has_repeated_is_no_sign_of_a_restore(make_sandbox: Make) -> None:
-    """The old copies then have one purge fewer, and one document more, as after a snapshot."""
-    sandbox, is_listed = before_a_third_copy(make_sandbox), list[bool]()
-
-    def die_after_the_edit(_pod: str, request: Request) -> Wire | None:
-        if is_listed:
-            return Wire(reset=True)
-        is_listed.extend([True] * lists_new_copy(request))
-        return None
-
-    intercept(sandbox, die_after_the_edit)
-    run(sandbox, "rebalance", "--timeout=200s").expect(4)
-    sandbox.intercept = None
+def assert_all_copies_have(sandbox: Sandbox, documents: int) -> None:
     replicate(sandbox)
-    new = files_of(sandbox)[NEW]
-    new._forget("d5")
-    new.purges.append(new.purges[-1]._replace(seq=2))
-    replicate(sandbox)
-    run(sandbox, "rebalance", "--timeout=200s").expect(0)
-    assert [len(file.live) for file in files_of(sandbox).values()] == [9, 9, 9]
-
-
-@pytest.mark.parametrize("command", ["rebalance", "drain --cancel"])
-def test_a_purge_that_was_repeated_during_a_fill_is_reported_and_repaired(
-    make_sandbox: Make, command: str
-) -> None:
-    sandbox = before_a_third_copy(make_sandbox)
-    intercept(sandbox, lambda _, request: ERROR if lists_new_copy(request) else None)
-    run(sandbox, "rebalance", "--timeout=30s").expect(4)
-    sandbox.intercept = None
-    replicate(sandbox)
-    for pod in (SECOND, NEW):
-        file = files_of(sandbox)[pod]
-        file._forget("d5")
-        file.purges.append(file.purges[-1]._replace(seq=2))
-    replicate(sandbox)
-    run(sandbox, "check").expect(3, "replace no volume", reason="moves_unfinished")
-    run(sandbox, "check", "--wait", "--timeout=30s").expect(4, "replace no volume")
-    Storage(sandbox)
-    run(sandbox, "volume", "replace", FIRST, "--yes").expect(6, "repeat purges")
-
-    run(sandbox, *command.split()).expect(0)
-    assert {ask(sandbox, *copy)["doc_count"] for copy in paths_by_pod(sandbox, "orders")} == {9}
-    assert bool(pods_with_holds(sandbox)) is ("cancel" in command), "a fill could still be running"
+    counts = [ask(sandbox, *copy)["doc_count"] for copy in paths_by_pod(sandbox, "orders")]
+    assert counts == [documents] * 3
     run(sandbox, "check", "--all-copies").expect(0)
 
 
-@pytest.mark.parametrize("is_killed", [False, True], ids=["one failure", "killed"])
-def test_holds_do_not_outlast_a_failure_to_delete_them(make_sandbox: Make, is_killed: bool) -> None:
-    sandbox, failed = before_a_third_copy(make_sandbox), list[Request]()
-    configure(sandbox, sandbox.pods, "cluster/n", "2")
-
-    def fail(_pod: str, request: Request) -> Response | None:
-        is_release = request.method == "DELETE" and "-couchdiscover" in request.path
-        if is_release and (is_killed or not failed):
-            failed.append(request)
-            return ERROR
-        return None
-
-    intercept(sandbox, fail)
-    drain = "drain", f"--pod={SECOND}"
-    if is_killed:
-        run(sandbox, *drain).expect(4)
-        sandbox.intercept = None
-    run(sandbox, *drain).expect(0)
-    assert failed
-    assert not pods_with_holds(sandbox)
+def with_different_memories(make: Make, forgetful: str) -> Sandbox:
+    """d0 was purged and created again, and one of the two copies has forgotten that purge."""
+    sandbox = before_a_third_copy(make, purges=LIMIT + 2)
+    write(sandbox, "orders", [0])
+    replicate(sandbox)
+    files_of(sandbox)[forgetful].compact()
+    return sandbox
 
 
-def test_holds_last_as_long_as_old_requests(make_sandbox: Make) -> None:
-    sandbox, times = before_a_third_copy(make_sandbox), dict[str, float]()
-    configure(sandbox, sandbox.pods, "cluster/n", "2")
-
-    def note(_pod: str, request: Request) -> None:
-        if request.path.endswith("/_dbs/_bulk_docs"):
-            times["last edit"] = sandbox.network.now()
-        if request.method == "DELETE" and "-couchdiscover" in request.path:
-            times.setdefault("release", sandbox.network.now())
-
-    intercept(sandbox, note)
-    result = run(sandbox, "rebalance", "--timeout=15s").expect(0)
-    assert result.err.count("Phase 2 of 3") == 1
-    assert times["release"] - times["last edit"] >= REQUEST_SECONDS
-
-
-def test_a_full_volume_keeps_the_file_that_leads_to_the_holds(make_sandbox: Make) -> None:
-    sandbox = before_a_third_copy(make_sandbox)
-    fill_volume(sandbox, NEW, lambda: NEW in pods_with_holds(sandbox))
-    run(sandbox, "rebalance").expect(3, "stay there, because of purges")
+def stop_when_filled(sandbox: Sandbox) -> str:
+    """Leaves a filled, unmapped file with its fill marker, and returns its UUID."""
+    intercept(sandbox, lambda pod, request: ERROR if is_copying_values(pod, request) else None)
+    run(sandbox, "rebalance", "--timeout=30s").expect(4)
     sandbox.intercept = None
-    assert NEW in files_of(sandbox)
-    assert "release_purges" in run(sandbox, "drain", "--cancel").expect(0).step_kinds
+    return files_of(sandbox)[NEW].uuid
+
+
+def is_copying_values(pod: str, request: Request) -> bool:
+    return pod == NEW and "orders" in request.path and "_security" in request.path
+
+
+@pytest.mark.parametrize("forgetful", [FIRST, SECOND])
+def test_no_copy_ever_loses_a_document_that_was_created_again(
+    make_sandbox: Make, forgetful: str
+) -> None:
+    sandbox = with_different_memories(make_sandbox, forgetful)
+
+    def audit(_pod: str, _request: Request) -> None:
+        assert all("d0" in files_of(sandbox)[pod].live for pod in (FIRST, SECOND))
+
+    plan = run(sandbox, "rebalance", "--dry-run")
+    assert "compacted first, and then replicated by CouchDB: orders." in plan.out + plan.err
+    intercept(sandbox, audit)
+    assert "Compacting the copies of shards/" in run(sandbox, "rebalance").expect(0).err
+    assert not real_purges(sandbox)
+    assert_all_copies_have(sandbox, 19)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_killed", [False, True], ids=["one run", "killed"])
-def test_ending_many_holds_is_progress(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, is_killed: bool
+def test_a_kill_at_any_write_loses_no_document(make_sandbox: Make) -> None:
+    for at in count(1):
+        sandbox = with_different_memories(make_sandbox, SECOND)
+        guard = run_and_kill(sandbox, at, "rebalance")
+        replicate(sandbox)
+        assert all("d0" in files_of(sandbox)[pod].live for pod in (FIRST, SECOND))
+        run(sandbox, "rebalance").expect(0)
+        assert guard.harmful == []
+        assert_all_copies_have(sandbox, 19)
+        if guard.ended:
+            break
+
+
+def test_a_range_without_purges_is_not_compacted(make_sandbox: Make) -> None:
+    requests = run(before_a_third_copy(make_sandbox, purges=0), "rebalance").expect(0).requests
+    assert not [each for each in requests if each.path.endswith(("/_compact", "/_purge"))]
+
+
+def test_a_copy_gets_the_purges_that_it_has_missed_before_they_are_forgotten(
+    make_sandbox: Make,
 ) -> None:
-    monkeypatch.setattr("couchdiscover.commands.move.apply.finish.DATABASES", 2)
-    sandbox = form_cluster(make_sandbox(3))
-    for name in (f"db{number}" for number in range(16)):
-        put(sandbox, FIRST, f"/{name}?q=1&n=3")
-        revision = ask(sandbox, FIRST, f"/{name}/gone", "PUT", {})["rev"]
-        ask(sandbox, FIRST, f"/{name}/_purge", "POST", {"gone": [revision]})
-    sandbox.network.skip(60)
-    configure(sandbox, sandbox.pods, "cluster/n", "2")
-    drain = "drain", f"--pod={NEW}", "--timeout=30s"
-
-    def fail_the_release(_pod: str, request: Request) -> Response | None:
-        return ERROR if request.method == "DELETE" and "-couchdiscover" in request.path else None
-
-    def delete_slowly(_pod: str, request: Request) -> None:
-        if request.method == "DELETE" and "purge-mem3" in request.path:
-            sandbox.network.skip(0.7)
-
-    if is_killed:  # then the next run also has to compare all ranges again
-        intercept(sandbox, fail_the_release)
-        run(sandbox, *drain).expect(4)
-    intercept(sandbox, delete_slowly)
-    run(sandbox, *drain).expect(0)
+    sandbox = before_a_third_copy(make_sandbox)
+    sandbox.pause_replication(SECOND)
+    sandbox.stop(SECOND)
+    purge(sandbox, "d5")
+    sandbox.start(SECOND)
+    assert "d5" in files_of(sandbox)[SECOND].live
+    sandbox.network.later(5, lambda: sandbox.resume_replication(SECOND))
+    run(sandbox, "rebalance").expect(0)
+    assert_all_copies_have(sandbox, 28)
 
 
-def test_a_purge_during_the_comparison_is_no_gap(make_sandbox: Make) -> None:
-    """Otherwise CouchDB would have to start from the beginning after each purge."""
-    sandbox, is_comparing = before_a_third_copy(make_sandbox), False
-    names = ["d5"]
+@pytest.mark.parametrize("ending", ["-couchdiscover0a1b2c3d00012345678", f"-{'a' * 32}"])
+def test_an_old_hold_or_the_checkpoint_of_a_lost_volume_keeps_no_purge(
+    make_sandbox: Make, ending: str
+) -> None:
+    sandbox = before_a_third_copy(make_sandbox)
+    for file in files_of(sandbox).values():
+        body = {"purge_seq": 0, "target": sandbox.node(FIRST).name}
+        file.put_local(f"purge-mem3-{file.uuid}{ending}", body)
+    run(sandbox, "rebalance").expect(0)
+    assert not real_purges(sandbox)
 
-    def purge_after_the_page(_pod: str, request: Request) -> None:
-        nonlocal is_comparing
-        is_comparing |= request.method == "DELETE" and "purge-mem3" in request.path
-        if is_comparing and names and request.path.endswith("/_revs_diff"):
+
+def test_an_index_that_holds_the_purges_back_is_named(make_sandbox: Make) -> None:
+    sandbox = before_a_third_copy(make_sandbox)
+    put(sandbox, FIRST, "/orders/_design/lazy", {"views": {"v": {"map": ""}}, "autoupdate": False})
+    checkpoint = {"ddoc_id": "_design/lazy", "type": "mrview", "purge_seq": 0}
+    files_of(sandbox)[SECOND].put_local("purge-mrview-a", checkpoint)
+    ended = run(sandbox, "rebalance", "--timeout=30s").expect(4, "_design/lazy")
+    assert "Query these indexes once" in ended.json["message"]
+    assert NEW not in files_of(sandbox)
+    files_of(sandbox)[SECOND].put_local("purge-mrview-a", checkpoint | {"purge_seq": 10**6})
+    run(sandbox, "rebalance").expect(0)
+
+
+def test_a_compaction_that_fails_silently_ends_the_move(make_sandbox: Make) -> None:
+    sandbox = before_a_third_copy(make_sandbox)
+    accepted = Response(202, {"ok": True})
+    intercept(sandbox, lambda _, request: accepted if request.path.endswith("/_compact") else None)
+    run(sandbox, "rebalance").expect(3, "Enlarge the volume")
+    assert NEW not in files_of(sandbox)
+
+
+def test_purges_that_survive_the_compaction_are_noticed(make_sandbox: Make) -> None:
+    sandbox = before_a_third_copy(make_sandbox)
+    files_of(sandbox)[SECOND].put_local("purge-of-a-plugin", {"purge_seq": 0})
+    assert "still remembers old purges" in run(sandbox, "rebalance").expect(3).err
+    assert NEW not in files_of(sandbox)
+
+
+def test_a_purge_among_the_blank_ones_makes_the_range_forget_again(make_sandbox: Make) -> None:
+    sandbox, names = before_a_third_copy(make_sandbox), ["d5"]
+
+    def purge_first(_pod: str, request: Request) -> None:
+        if names and request.path == "/orders/_purge":
             purge(sandbox, names.pop())
 
-    intercept(sandbox, purge_after_the_page)
-    requests = run(sandbox, "rebalance").expect(0).requests
-    assert not names
-    assert not [each for each in requests if each.method == "DELETE" and "shard-sync" in each.path]
+    intercept(sandbox, purge_first)
+    assert run(sandbox, "rebalance").expect(0).err.count("Compacting the copies") == 2
+    assert not real_purges(sandbox)
 
 
-@pytest.mark.parametrize("purges", [0, 1])
-def test_a_forgotten_purge_still_counts(make_sandbox: Make, purges: int) -> None:
-    sandbox = before_a_third_copy(make_sandbox, purges)
-    for file in files_of(sandbox).values():
-        file.purges.clear()
-    requests = run(sandbox, "rebalance").expect(0).requests
-    assert any("-couchdiscover" in request.path for request in requests) is bool(purges)
+@pytest.mark.parametrize(
+    ("before", "meanwhile", "is_reused"),
+    [(1, 0, True), (1, LIMIT // 2 - 1, True), (1, LIMIT // 2, False)],
+)
+def test_the_next_run_reuses_a_file_unless_a_purge_could_be_forgotten(
+    make_sandbox: Make, before: int, meanwhile: int, is_reused: bool
+) -> None:
+    sandbox = before_a_third_copy(make_sandbox, before)
+    unfinished = stop_when_filled(sandbox)
+    for number in range(meanwhile):
+        purge(sandbox, f"d{10 + number}")
+    ended = run(sandbox, "rebalance").expect(0)
+    assert (files_of(sandbox)[NEW].uuid == unfinished) is is_reused
+    assert ("Compacting" in ended.err) is not is_reused
+    assert_all_copies_have(sandbox, 30 - before - meanwhile)
+
+
+@pytest.mark.parametrize(
+    ("before", "burst", "keep_coming"), [(0, 1, False), (1, LIMIT, False), (1, LIMIT, True)]
+)
+def test_the_first_purge_or_too_many_make_a_fill_begin_again(
+    make_sandbox: Make, before: int, burst: int, keep_coming: bool
+) -> None:
+    sandbox, bursts = before_a_third_copy(make_sandbox, before), list[str]()
+
+    def purge_many(pod: str, request: Request) -> None:
+        if is_copying_values(pod, request) and (keep_coming or not bursts):
+            bursts.append(files_of(sandbox)[NEW].uuid)
+            for number in range(burst):
+                purge(sandbox, f"d{10 + number}")
+            write(sandbox, "orders", range(10, 10 + burst))
+
+    intercept(sandbox, purge_many)
+    ended = run(sandbox, "rebalance")
+    sandbox.intercept = None
+    if keep_coming:
+        ended.expect(3, "Pause the purges")
+        ended = run(sandbox, "rebalance")
+    ended.expect(0)
+    assert files_of(sandbox)[NEW].uuid not in bursts
+    assert_all_copies_have(sandbox, 30 - before)
+
+
+def test_a_document_that_a_purge_has_overtaken_in_the_fill_reaches_the_new_copy(
+    make_sandbox: Make,
+) -> None:
+    """The new copy gets the document that was created again first, and its purge afterwards."""
+    sandbox, done = before_a_third_copy(make_sandbox), list[Request]()
+
+    def overtake(_pod: str, request: Request) -> None:
+        if not done and lists_new_copy(request):
+            done.append(request)
+            purge(sandbox, "d5")
+            write(sandbox, "orders", [5])
+            files, path = files_of(sandbox), paths_by_pod(sandbox, "orders")[0][1]
+            late = files[FIRST].purges[-1]
+            files[NEW].purge(late.doc_id, late.revisions, late.uuid)
+            for pod in (FIRST, SECOND):  # all checkpoints are past the document
+                infos = (convert(ask(sandbox, each, path), FileInfo) for each in (pod, NEW))
+                name = checkpoint_name(*infos).removeprefix("_local/")
+                for file in (files[pod], files[NEW]):
+                    file.put_local(name, {"seq": files[pod].update_seq, "history": {}})
+
+    intercept(sandbox, overtake)
+    assert "Documents were purged" in run(sandbox, "rebalance").expect(0).err
+    assert "d5" in files_of(sandbox)[NEW].live
+
+
+def test_an_old_file_sends_no_purge_to_a_later_copy(make_sandbox: Make) -> None:
+    """A slow request writes to the file of a dropped copy, when the range has moved on."""
+    sandbox = before_a_third_copy(make_sandbox, purges=0)
+    run(sandbox, "rebalance").expect(0)
+    purge(sandbox, "d0")
+    write(sandbox, "orders", [0])
+    replicate(sandbox)
+    configure(sandbox, sandbox.pods, "cluster/n", "2")
+    run(sandbox, "drain", f"--pod={NEW}").expect(0)
+    sandbox.scale(4)
+    configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "2")
+    run(sandbox, "drain", f"--pod={SECOND}").expect(0)
+    put(sandbox, NEW, f"{paths_by_pod(sandbox, 'orders')[0][1]}/late", {})
+    sandbox.network.skip(60)
+    for pod, _ in paths_by_pod(sandbox, "orders"):
+        assert {"d0", "late"} <= files_of(sandbox)[pod].live
 
 
 def test_a_clients_purge_is_not_repeated(make_sandbox: Make) -> None:
@@ -246,7 +288,7 @@ def test_a_clients_purge_is_not_repeated(make_sandbox: Make) -> None:
     sandbox, done = before_a_third_copy(make_sandbox), list[Request]()
 
     def create_again(pod: str, request: Request) -> None:
-        if not done and pod == NEW and "orders" in request.path and "_security" in request.path:
+        if not done and is_copying_values(pod, request):
             done.append(request)
             purge(sandbox, "d5")
             revision = ask(sandbox, FIRST, "/orders/d5", "PUT", {"again": True})["rev"]
@@ -255,37 +297,8 @@ def test_a_clients_purge_is_not_repeated(make_sandbox: Make) -> None:
     intercept(sandbox, create_again)
     run(sandbox, "rebalance").expect(0)
     assert done
-    assert [len(file.purges) for file in files_of(sandbox).values()] == [2, 2, 2]
-
-
-def test_a_file_that_is_older_than_the_purges_is_filled_anew(make_sandbox: Make) -> None:
-    sandbox = before_a_third_copy(make_sandbox, purges=0)
-    intercept(sandbox, lambda _, request: ERROR if lists_new_copy(request) else None)
-    run(sandbox, "rebalance", "--timeout=30s").expect(4)
-    sandbox.intercept = None
-    unfinished = files_of(sandbox)[NEW].uuid
-    write(sandbox, "orders", [10])
-    purge(sandbox, "d10")
-    run(sandbox, "rebalance").expect(0)
-    assert files_of(sandbox)[NEW].uuid != unfinished
-    assert NEW in dict(paths_by_pod(sandbox, "orders"))
-
-
-@pytest.mark.parametrize(("purges", "warns"), [(2, False), (3, True)])
-def test_a_move_warns_of_more_purges_than_are_remembered(
-    make_sandbox: Make, purges: int, warns: bool
-) -> None:
-    sandbox = before_a_third_copy(make_sandbox, purges)
-    put(sandbox, FIRST, "/orders/_purged_infos_limit", 2)
-    assert ("#rebuild-views-after-purges" in run(sandbox, "rebalance").expect(0).err) is warns
-
-
-def test_a_drain_that_only_drops_a_copy_warns_too(make_sandbox: Make) -> None:
-    sandbox = before_a_third_copy(make_sandbox, purges=3)
-    run(sandbox, "rebalance").expect(0)
-    put(sandbox, FIRST, "/orders/_purged_infos_limit", 2)
-    configure(sandbox, sandbox.pods, "cluster/n", "2")
-    assert "#rebuild-views-after-purges" in run(sandbox, "drain", f"--pod={NEW}").expect(0).err
+    for file in files_of(sandbox).values():
+        assert [each.doc_id for each in file.purges if each.revisions] == ["d5"]
 
 
 def test_a_fill_that_keeps_failing_times_out(make_sandbox: Make) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.commands.move import observe, seeding, seeding_hint
+from couchdiscover.commands.move import file_notes, observe, seeding
 from couchdiscover.commands.move.old_files import SEED_NOTE
 from couchdiscover.couch.file_format import Folders
 from couchdiscover.couch.shards import FileInfo, ShardFile, Transfer
@@ -162,9 +162,8 @@ def suggests(ended: Result) -> bool:
 def test_a_dry_run_suggests_the_option_for_many_documents(
     sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(seeding_hint, "SMALLEST_TO_COUNT", 0)
     assert not suggests(run(sandbox, *SCALE, "--dry-run"))
-    monkeypatch.setattr(seeding_hint, "WORTH_SUGGESTING", 2)
+    monkeypatch.setattr(file_notes, "WORTH_SUGGESTING", 2)
     assert suggests(run(sandbox, *SCALE, "--dry-run"))
     assert suggests(run(sandbox, "drain", "--replicas=2", "--dry-run")) is False, "it only drops"
     assert not suggests(run(sandbox, *SCALE, "--dry-run", "--copy-files"))
@@ -177,13 +176,12 @@ def test_a_dry_run_suggests_the_option_for_many_documents(
 def test_the_log_and_a_dry_run_name_the_ranges_with_purges(
     sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(seeding_hint, "SMALLEST_TO_COUNT", 0)
-    monkeypatch.setattr(seeding_hint, "WORTH_SUGGESTING", 10)
+    monkeypatch.setattr(file_notes, "WORTH_SUGGESTING", 10)
     missing = {f"gone-{number}": [f"1-{'0' * 32}"] for number in range(20)}
     sandbox.ask("couchdb-0", "POST", "/orders/_purge", missing)
     assert not suggests(run(sandbox, *SCALE, "--dry-run"))
     plan = run(sandbox, *SCALE, "--dry-run", "--copy-files")
-    assert "have had purges, not copy them: orders." in plan.out + plan.err
+    assert "compacted first, and then replicated by CouchDB: orders." in plan.out + plan.err
     lines = [line for line in fall_back(sandbox) if "/orders." in line]
     assert lines
     assert all(line.endswith("its range has had purges.") for line in lines)

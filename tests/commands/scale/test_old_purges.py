@@ -173,20 +173,20 @@ def test_a_range_returns_to_a_file_with_purges_that_the_others_have_forgotten(
 
 def test_a_late_write_does_not_make_an_old_file_repeat_its_purges(real_sandbox: Make) -> None:
     sandbox = with_old_purges(real_sandbox(2), n=1)
-    create(sandbox, RETURNING)
     configure(sandbox, sandbox.pods, "cluster/n", "1")
     ((old, path),) = paths_by_pod(sandbox, "orders")
     drain = "drain", "--allow-one-copy", f"--pod={old}"
-    assert move(sandbox, *drain, patches="die_before_the_release").wait(300).code == -signal.SIGKILL
-    # A checkpoint names its own node if the other copy was the last to write it.
-    for row in ask(sandbox, old, f"{path}/_local_docs?include_docs=true")["rows"]:
-        if "purge-mem3" in row["id"] and "couchdiscover" not in row["id"]:
-            own = row["doc"] | {"target": sandbox.nodes[old].name}
-            put(sandbox, old, f"{path}/{row['id']}", own)
+    assert move(sandbox, *drain, patches="die_after_the_edit").wait(300).code == -signal.SIGKILL
+    returning = create(sandbox, RETURNING)
+    synchronize(sandbox)
+    purge(sandbox, returning)
+    synchronize(sandbox)
+    create(sandbox, RETURNING)
     move(sandbox, *drain).wait(300).expect(0)
 
     ((new, _),) = paths_by_pod(sandbox, "orders")
-    assert "couchdiscover" not in str(ask(sandbox, new, f"{path}/_local_docs"))
+    # The old file has a purge that the new copy is about to forget.
+    purge(sandbox, create(sandbox, (f"later-{number}" for number in range(150))))
     ask(sandbox, new, f"{path}/_compact", "POST", {})
     wait_until(lambda: not ask(sandbox, new, path)["compact_running"])
     put(sandbox, old, f"{path}/late", {})
@@ -212,7 +212,7 @@ def test_several_idle_databases_with_many_purges_move_in_one_run(real_sandbox: M
 
 
 def test_no_push_outlasts_an_interrupted_command(real_sandbox: Make) -> None:
-    """On 3.5.2, this push would repeat its first purges for ever, because its target is asleep."""
+    """The push is slow, because it sends one document at a time."""
     sandbox = with_many_purges(real_sandbox(1), ["orders"])
     ((_, path),) = paths_by_pod(sandbox, "orders")
     sandbox.scale(2)

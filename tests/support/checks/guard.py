@@ -161,11 +161,13 @@ class Guard:
                 return "" if node.state.endswith("disabled") else UNNECESSARY
             case [_, "_sync_shards"] | ["_session"] | ["_node", "_local", _, "_local", _]:
                 return ""
-            case [_, "_purged_infos_limit"]:
+            case [_, "_purged_infos_limit"] | ["_node", "_local", _, "_compact"]:
                 return ""
+            case [*_, "_purge"] if not any(request.json().values()):
+                return ""  # it names no revision
             case ["_node", "_local", "_restart"]:
                 is_leaving = node.membership.docs[node.name].winner.body.get("decom")
-                return "" if is_leaving else "the node is not being drained"
+                return "" if is_leaving or _has_lost_a_range(node) else "the node needs no restart"
             case ["_node", "_local", "couchdiscover-xxhash"] if request.method == "PUT":
                 return "CouchDB 3.3 writes no xxHash checksums" if node.is_old else ""
             case ["_node", name, path] if request.method == "DELETE":
@@ -390,6 +392,18 @@ def _keeps_marker(node: Node, request: Request) -> bool:
     old, new = node.dbs.local.get("couchdiscover", {}), request.json()
     is_verified = bool(old.get("at")) and old["node"] == node.name
     return is_verified and (old["node"], old["uuid"]) == (new["node"], new["uuid"])
+
+
+def _has_lost_a_range(node: Node) -> bool:
+    """Whether a move takes away the last copy that a range had when this node stored it."""
+    for body in (node.dbs.docs[name].winner.body for name in node.dbs.live):
+        for range_, move in body.get("couchdiscover", {}).get("moves", {}).items():
+            earlier = body.get("couchdiscover_earlier", {}).get("by_range", {}).get(range_, ())
+            if node.name in earlier and {*earlier} & {*body["by_range"][range_]} == {
+                move["source"]
+            }:
+                return bool(move["removes_source"])
+    return False
 
 
 def _is_cordoned(node: Node, by: Node) -> bool:

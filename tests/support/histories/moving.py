@@ -11,7 +11,6 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from enum import Enum
 from typing import Any
 
 import requests
@@ -55,13 +54,6 @@ even without a move (findings/couchdb-view-compaction-skips-purges.sh)."""
 Leaves = dict[str, list[str]]
 
 
-class ViewExcuse(Enum):
-    """Why a view may lack a document. Each value is a quote from scaling-reference.md."""
-
-    OLD_PURGE = "Views can then lack a document that was once purged and created again"
-    BUSY = "The views of the other copies then lack that document until its next update."
-
-
 class Clients:
     """Write, update, delete, purge, read the view and follow the feed, and remember the results."""
 
@@ -77,8 +69,8 @@ class Clients:
         """The revisions that the feed has shown."""
         self.conflicts = set[str]()
         """The documents that also have the revision ``CONFLICT``."""
-        self.excuses: dict[str, ViewExcuse] = {}
-        """The documents that views may lack."""
+        self.busy = set[str]()
+        """The documents with more updates than ``_revs_limit``, which views may lack."""
         self.faults: list[str] = []
         self._since = "0"
         self._numbers = itertools.count()
@@ -156,7 +148,7 @@ class Clients:
             document = {"_id": name, "_deleted": deletes, "_revisions": revisions}
             self.doubtful.add(name)
             self._live.remove(name)  # also if it still exists, so that it is not chosen again
-            self.excuses[name] = ViewExcuse.BUSY
+            self.busy.add(name)
             if self._send("/_bulk_docs", {"docs": [document], "new_edits": False}) is not None:
                 self.revisions[name] = f"{revisions['start']}-{history[0]}"
                 self.doubtful.remove(name)
@@ -221,17 +213,17 @@ class History:
             clients.write(clients.new_names(kind, count))
         clients.add_conflicts(clients.live("merged"))
         self.wait_for_checkpoints()
-        merged = clients.purge_conflicts(20)
+        clients.purge_conflicts(20)
         purged = [name for _ in range(early // 40) for name in clients.purge(40)]
         self.wait_for_checkpoints()
         clients.create_again(purged)
-        # Later purges are too recent to be forgotten, so they must leave all views intact.
-        clients.excuses |= dict.fromkeys([*purged, *merged], ViewExcuse.OLD_PURGE)
         self.wait_for_checkpoints()
         self._has_purges, self._is_compacting = purges, False
         for pod in sandbox.pods:  # an index is otherwise saved only 5 s after an update
             put(sandbox, pod, "/_node/_local/_config/query_server_config/commit_freq", "0")
         self._read_views("by")
+        for pod, path in [*self._copies()][1:] if purges else ():  # they now remember fewer purges
+            ask(sandbox, pod, f"{path}/_compact", "POST", {})
 
     # --- events ---
 
@@ -249,7 +241,8 @@ class History:
             assert all("has had purges" in line for line in refusals)
             assert refusals or not self._has_purges, ended.err  # our own purge can cause one, too
             assert ("Copied the files of " in ended.err) is not self._has_purges, ended.err
-        assert ("Rebuild the views" in ended.err) is self._has_purges, ended.err
+        assert "forget their old purges" in ended.err or not self._has_purges, ended.err
+        assert "Restarted CouchDB" in ended.err or words[0] != "drain", ended.err
         return ended
 
     @contextmanager
@@ -319,7 +312,7 @@ class History:
         faults = [*self._wrong_revisions(), *clients.faults]
         self._put_designs("again", f"{MAP} // another signature")
         old, new = self._read_views("by"), self._read_views("again")
-        may_lack = clients.excuses
+        may_lack = clients.busy
         for copy in old:
             extra = [*old[copy] - new[copy]][:5]
             missing = [row for row in new[copy] - old[copy] if row.split()[0] not in may_lack][:5]

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import pushed_seq
 from couchdiscover.commands.move import phases, seeding
-from couchdiscover.commands.move.apply import copies, file_copy, finish, maps, seeds
+from couchdiscover.commands.move.apply import copies, file_copy, maps, purges, seeds
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Copy, FileInfo
@@ -111,14 +111,15 @@ def die_before_the_edit() -> None:
     setattr(copies, "edit_maps", _die)  # noqa: B010
 
 
-def die_before_the_release() -> None:
-    """Kills the run when the old copies have left the shard map, and the holds are still there."""
-    setattr(finish, "release_purges", _die)  # noqa: B010
+def die_while_forgetting() -> None:
+    """Kills the run when only the first copy of a range has forgotten its purges."""
+    compact = purges._compact
+    setattr(purges, "_compact", lambda *arguments: (compact(*arguments), _die()))  # noqa: B010
 
 
-def die_before_comparing() -> None:
-    """Kills the run when the shard map lists new copies that were not compared yet."""
-    setattr(finish, "compare_from_start", _die)  # noqa: B010
+def die_after_the_edit() -> None:
+    """Kills the run when the shard map lists new copies that were not verified yet."""
+    setattr(copies, "complete_mapped_copies", _die)  # noqa: B010
 
 
 def die_after_checkpoints() -> None:

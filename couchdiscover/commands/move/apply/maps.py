@@ -19,7 +19,13 @@ from couchdiscover.commands.run.repair.apply.listeners import (
     record_pending_restart,
     restart_peruser,
 )
-from couchdiscover.couch.answers import CouchFailure, Document, edited_map_document, shard_map_of
+from couchdiscover.couch.answers import (
+    CouchFailure,
+    Document,
+    edited_map_document,
+    shard_map_of,
+    with_earlier_nodes,
+)
 from couchdiscover.couch.shards import NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.missing_maps import RING_SECONDS
@@ -106,7 +112,7 @@ def _prepare_edits(
         changed = change(shard_map)
         # `edited_map_document` returns None if nothing would change.
         if updated := edited_map_document(document, changed.by_range, changed.moving):
-            documents.append(updated)
+            documents.append(with_earlier_nodes(updated, shard_map))
     return documents
 
 
