@@ -1,5 +1,7 @@
 # One node for a notes app that syncs from browsers and phones. Create its Secret first:
-#   kubectl create secret generic notes-admin --from-literal=username=admin --from-literal=password="$(openssl rand -hex 24)"
+#   kubectl create secret generic notes-admin --from-env-file /dev/stdin <<<"
+#     username=admin
+#     password=$(openssl rand -hex 24)"
 # To get three nodes later, change only `replicas`.
 replicas: 1
 

@@ -347,7 +347,7 @@ def on_a_rolled_back_node(sandbox: Sandbox, block: str, new: Release) -> None:
 
     A block that sends a request reads ``orders``, the database that matters most to the reader.
     """
-    if re.search(r"\b(?:curl|couch) ", block):
+    if re.search(r"\b(?:curl(?:_as|_at)?|couch) ", block):
         send_request(sandbox, "couchdb-0", "/orders")
     elif "--replicas=0" in block:
         sandbox.stop("couchdb-0")

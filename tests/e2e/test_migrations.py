@@ -118,8 +118,11 @@ def start_client(clients: Namespace) -> None:
 def read_as_client(clients: Namespace, namespace: Namespace, login: str) -> str:
     """Runs the page's curl command in the client's pod, with the official chart's address."""
     url = f"http://db-svc-couchdb.{namespace.name}:5984"
-    script = f"URL={url} LOGIN={login} DATABASE=notes\n{block_of(ROOT / OFFICIAL, 'curl')}"
-    answer = clients.kubectl("exec", "--stdin", "client", "--", "bash", text=script)
+    user, _, password = login.partition(":")
+    script = f"URL={url} USER_NAME={user} DATABASE=notes\n{block_of(ROOT / OFFICIAL, 'curl')}"
+    # Without a terminal, curl reads the answer to its prompt from the standard input.
+    words = "exec", "--stdin", "client", "--", "bash", "-c", script
+    answer = clients.kubectl(*words, text=f"{password}\n")
     assert json.loads(answer)["total_rows"] == NOTES
     return answer
 

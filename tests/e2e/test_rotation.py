@@ -29,7 +29,8 @@ VERIFY = "couchdiscover run"
 NEW_PASSWORD = "couchdiscover check"
 RESTART = "kubectl rollout restart"
 SET_PASSWORD = "stored="
-ADD_ALICE = "curl"
+DEFINE_CURL_AS = "curl_as()"
+ADD_ALICE = 'curl_as "$ADMIN"'
 KEEP_ALICE = "hash="
 DELETE_ALICE = "for node"
 FORGET_ALICE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
@@ -55,7 +56,7 @@ class Operator:
 
     def paste(self, *starts: str, **variables: str) -> str:
         """Runs blocks in one shell, so that they share their variables."""
-        commands = "".join(block_of(ROOT / PAGE, start) for start in starts)
+        commands = "".join(block_of(ROOT / PAGE, start) for start in (DEFINE_CURL_AS, *starts))
         output = cluster_shell(self.namespace).paste(commands, **variables).check()
         print(output)
         return output
@@ -214,7 +215,7 @@ def lose_the_secret(operator: Operator) -> None:
 @pytest.mark.runs(
     PAGE, FORWARD, READ_PASSWORD, VERIFY, NEW_PASSWORD, RESTART, NEW_SECRET, NEW_COOKIE
 )
-@pytest.mark.runs(PAGE, ADD_ALICE, KEEP_ALICE, DELETE_ALICE, FORGET_ALICE)
+@pytest.mark.runs(PAGE, DEFINE_CURL_AS, ADD_ALICE, KEEP_ALICE, DELETE_ALICE, FORGET_ALICE)
 @pytest.mark.runs(PAGE, NEW_UUID, RECOVER_SECRET, REPLACE_SECRET, SET_PASSWORD)
 def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease, tmp_path: Path) -> None:
     cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))

@@ -138,7 +138,7 @@ def destructive_spans(page: str) -> list[str]:
 
 
 FENCES_FOR_DATA = {"ini", "json", "mermaid", "python", "text", "toml", "yaml"}
-COMMAND = re.compile(r"(?:\A\s*|^\$ )(?:kubectl|helm|curl) ", re.MULTILINE)
+COMMAND = re.compile(r"(?:\A\s*|^\$ )(?:kubectl|helm|curl(?:_as|_at)?) ", re.MULTILINE)
 """A command at the start of a block, or after a prompt. Elsewhere, it can be a part of some output.
 couchdiscover is left out, because its synopsis and the output of a rehearsal look like commands."""
 

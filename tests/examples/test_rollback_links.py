@@ -16,7 +16,7 @@ from tests.support.pages.markdown import shell_blocks
 
 PAGE = ROOT / "docs/how-to/upgrades.md"
 
-REQUEST = re.compile(r"(?<![\w/-])(?:curl|wget|couch|couchdiscover|helm test) ")
+REQUEST = re.compile(r"(?<![\w/-])(?:curl(?:_as|_at)?|wget|couch|couchdiscover|helm test) ")
 """A command that can open a database. couchdiscover does so if it misses the rollback."""
 
 

@@ -13,7 +13,7 @@ from tests.support.setups.nodes import Make, ask, put, send_request
 from tests.support.setups.sandbox import Sandbox
 
 PAGE = "docs/how-to/restore.md"
-COPY = "for name in"
+COPY = "curl_at()"
 POD, ORDERS = "couchdb-0", "/shop%2Forders"
 SECURITY = {"members": {"roles": ["sales"]}, "admins": {"roles": ["_admin"]}}
 
