@@ -24,6 +24,7 @@ import zlib
 from collections.abc import Collection, Iterable, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import checkpoint_name
 from couchdiscover.couch.answers import PURGES_CHECKPOINT, UNREACHABLE_SEQ, Document
@@ -56,15 +57,6 @@ QUORUM_RANGE = "ca58923f-ca58923f"
 CouchDB derives the quorum of a whole database from the number of copies of the range that contains
 this hash (docs/design/moves-design.md#the-quorum-of-four-copies).
 """
-
-
-class MapChange(Struct, frozen=True):
-    """The new content of a shard map."""
-
-    by_range: dict[str, list[str]]
-    """The names of the nodes that store each range."""
-    moving: NewCopies | None = None
-    """The entries for the moves that are under way, by range."""
 
 
 class Redirect(Struct, frozen=True):
@@ -110,11 +102,12 @@ def _needs_quorum_placeholder(range_: str, new_copies: NewCopies) -> bool:
     return has_extra_copy and range_ not in new_copies and overlap(range_, QUORUM_RANGE)
 
 
-def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]) -> MapChange:
-    """Returns the content of a shard map that also lists the targets of these entries.
+def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]) -> ShardMap:
+    """Returns a shard map that also lists the targets of these entries.
 
     The entries replace the map's earlier ``moving``, and those for other databases are ignored. The
-    quorum range gets a quorum placeholder if it needs one.
+    quorum range gets a quorum placeholder if it needs one. Unlike a map that was read, the result
+    lists its placeholders in ``by_range``, because it is meant to be written.
     """
     moving = {
         file.range: entry
@@ -130,8 +123,8 @@ def with_new_copies(shard_map: ShardMap, new_copies: Mapping[ShardFile, NewCopy]
             added = [moving[range_].target]
         elif _needs_quorum_placeholder(range_, moving):
             added = [_quorum_placeholder(names)]
-        by_range[range_] = [*dict.fromkeys([*names, *added])]
-    return MapChange(by_range, moving)
+        by_range[range_] = tuple(dict.fromkeys([*names, *added]))
+    return replace(shard_map, by_range=by_range, moving=moving)
 
 
 def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Redirect]:

@@ -24,7 +24,7 @@ import contextlib
 import math
 import secrets
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from enum import Enum, auto
 from typing import NoReturn
 
@@ -73,7 +73,8 @@ class _Stored(Struct, frozen=True):
     concerned."""
 
     @classmethod
-    def of(cls, uptime: float, settings: Mapping[str, str]) -> "_Stored":
+    def read(cls, lease_node: NodeWriter) -> "_Stored":
+        uptime, settings = lease_node.uptime(), lease_node.config().get(LEASE_SECTION, {})
         text, cancel = settings.get(LEASE_KEY, ""), settings.get(CANCEL_KEY, "")
         if not text:
             return cls(uptime, -math.inf, None, cancel)
@@ -124,14 +125,14 @@ class _Busy(NotReadyYet):
 
 
 @contextlib.contextmanager
-def holding_lease(session: Session, goal: Goal) -> Iterator["Lease"]:
+def holding_lease(session: Session, goal: Goal) -> Iterator[None]:
     """Installs a lease as the session's lock, and releases it however the block ends.
 
     The lease is not taken here: the engine's loop takes it at its first observation.
     """
     lease = session.lock = Lease(session, goal)
     try:
-        yield lease
+        yield
     finally:
         session.lock = Lock()  # the engine's default, which locks nothing
         lease.release()
@@ -258,7 +259,7 @@ class Lease(Lock):
             return
         try:
             with contextlib.suppress(CouchFailure):
-                if self._fetch(lease_node).owner == self._owner:
+                if _Stored.read(lease_node).owner == self._owner:
                     self._write(lease_node, 0)  # expired, but still with our name
         finally:
             self._mutex.release()
@@ -356,7 +357,7 @@ class Lease(Lock):
         A cancel request that was already there at our first read is ignored, because it predates
         this run.
         """
-        stored = self._fetch(lease_node)
+        stored = _Stored.read(lease_node)
         is_new = self._known_cancel is not None and stored.cancel != self._known_cancel
         self._known_cancel = stored.cancel
         if is_new and self._is_cancelled_by(stored.cancel):
@@ -374,10 +375,6 @@ class Lease(Lock):
             return False
         _, *pods = request.split(" ")
         return not pods or not self._chosen_pods.isdisjoint(pods)
-
-    @staticmethod
-    def _fetch(lease_node: NodeWriter) -> _Stored:
-        return _Stored.of(lease_node.uptime(), lease_node.config().get(LEASE_SECTION, {}))
 
     def _write(self, lease_node: NodeWriter, ends_at: float) -> None:
         lease = f"{ends_at:.0f} {self._owner}"

@@ -115,8 +115,7 @@ class PhaseDisplay:
         # Copying again after any other phase begins the next round.
         if is_new and phase is ShownPhase.COPYING and self._phase is not None:
             self._round += 1
-            self._has_several_rounds = True
-        self._has_several_rounds |= self._needs_another_round(phase)
+        self._has_several_rounds |= self._round > 1 or self._needs_another_round(phase)
         self._phase = phase
 
         # The heading is updated each time, but a phase is logged only when it begins.

@@ -38,7 +38,6 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.commands.move.internals import MapChange
 from couchdiscover.commands.move.steps import (
     ClearFailedFills,
     FinishMoves,
@@ -95,18 +94,23 @@ def nodes_to_restart(
 def find_restarts(observation: Observation, cordoned: NodeNames) -> NodeNames:
     """Returns the running nodes that must restart for the moves that have begun."""
     names = set[str]()
-    for layout, range_, move in _begun_moves(observation):
-        owners = layout.by_range.get(range_, ())
-        if move.removes_source and move.target in owners:
+    for layout, range_, move in _listed_moves(*observation.maps.layouts):
+        if move.removes_source:
+            owners = layout.by_range[range_]
             earlier = layout.earlier.get(range_) or {*owners} - {move.target}
             names |= nodes_to_restart(move.source, owners, earlier, cordoned)
     return observation.available_names & names
 
 
-def _begun_moves(observation: Observation) -> Iterator[tuple[ShardMap, str, NewCopy]]:
-    """Yields each move with its range and *layout*, a shard map that databases can share."""
-    for layout in observation.maps.layouts:
-        yield from ((layout, *entry) for entry in (layout.moving or {}).items())
+def _listed_moves(*maps: ShardMap) -> Iterator[tuple[ShardMap, str, NewCopy]]:
+    """Yields each move whose target its shard map lists, with that map and the range.
+
+    The other entries of a map are interrupted fills.
+    """
+    for shard_map in maps:
+        for range_, move in (shard_map.moving or {}).items():
+            if move.target in shard_map.by_range.get(range_, ()):
+                yield shard_map, range_, move
 
 
 def continue_moves(
@@ -130,12 +134,7 @@ def continue_moves(
     nodes = [n for n in observation.nodes if n.name in to_restart and n.uptime >= uptime_limit]
     # The restart step first takes the pod out of the Service, so it begins that much earlier.
     is_due = seconds_since_change >= RESTART_SECONDS - seconds_to_leave(observation.topology)
-    # The moves whose targets the shard maps list. The others are interrupted fills.
-    listed = [
-        move
-        for layout, range_, move in _begun_moves(observation)
-        if move.target in layout.by_range.get(range_, ())
-    ]
+    listed = [move for _, _, move in _listed_moves(*observation.maps.layouts)]
     # If no copy leaves the map, no request can miss one.
     if any(move.removes_source for move in listed) and not (nodes and is_due):
         yield Stage(wait=wait_for_requests(seconds_since_change))
@@ -145,10 +144,8 @@ def continue_moves(
     moving = maps.where(lambda layout: layout.moving is not None)
     with_dead = maps.where(lambda layout: _has_dead_names(observation, layout))
     if databases := tuple(sorted({*moving, *with_dead})):
-        pod, kind = (
-            observation.first_node.pod,
-            FinishMoves if listed or with_dead else ClearFailedFills,
-        )
+        pod = observation.first_node.pod
+        kind = FinishMoves if listed or with_dead else ClearFailedFills
         yield Stage([kind(pod, databases, has_moves=bool(moving), has_dead_nodes=bool(with_dead))])
 
 
@@ -199,11 +196,8 @@ def _next_round(moves: Sequence[Move], cordoned: NodeNames) -> list[Move]:
 def find_sources(observation: Observation) -> NodeNames:
     """Returns the running nodes that are about to give up a copy, because the shard map already
     lists the target of its move."""
-    return observation.available_names.intersection(
-        move.source
-        for layout, range_, move in _begun_moves(observation)
-        if move.removes_source and move.target in layout.by_range.get(range_, ())
-    )
+    moves = (move for _, _, move in _listed_moves(*observation.maps.layouts))
+    return observation.available_names & {move.source for move in moves if move.removes_source}
 
 
 def accept_moving_copies(observation: Observation) -> Observation:
@@ -231,13 +225,10 @@ def _is_moving(observation: Observation, copy: Copy) -> bool:
     shard_map = observation.maps.get(copy.file.database)
     if shard_map is None or shard_map.suffix != copy.file.suffix:
         return False
-    new_copy = (shard_map.moving or {}).get(copy.file.range)
-    if new_copy is None or new_copy.target not in observation.available_names:
-        return False
-    if new_copy.target not in shard_map.by_range.get(copy.file.range, ()):
-        return False
-    is_old_copy = new_copy.removes_source and copy.node == new_copy.source
-    return is_old_copy or copy.node == new_copy.target
+    for _, range_, move in _listed_moves(shard_map):
+        if range_ == copy.file.range and move.target in observation.available_names:
+            return copy.node == move.target or (move.removes_source and copy.node == move.source)
+    return False
 
 
 def countdown(seconds: float) -> Progress:
@@ -260,8 +251,8 @@ def wait_for_requests(seconds_since_change: float) -> Wait | None:
 
 def without_old_copies(
     shard_map: ShardMap, dead_names: Collection[str] = (), cordoned: Collection[str] = ()
-) -> MapChange:
-    """Returns the content that a shard map will have once its moves are finished.
+) -> ShardMap:
+    """Returns a shard map as it will be once its moves are finished.
 
     The result leaves out:
 
@@ -286,7 +277,8 @@ def without_old_copies(
         is_cancelled_drop = new_copy.drops and new_copy.source not in cordoned
         if new_copy.removes_source and has_new_copy and not is_cancelled_drop:
             by_range[range_] = [name for name in by_range[range_] if name != new_copy.source]
-    return MapChange({range_: names for range_, names in by_range.items() if names})
+    remaining = {range_: tuple(names) for range_, names in by_range.items() if names}
+    return replace(shard_map, by_range=remaining, moving=None)
 
 
 def _has_dead_names(observation: Observation, shard_map: ShardMap) -> bool:

@@ -33,6 +33,9 @@ from couchdiscover.output.report import PlanSummary, PodPlan
 
 AFTER_DRY_RUN = "Run the command without --dry-run."
 
+Files = Mapping[str, set[ShardFile]]
+"""Shard files by node name."""
+
 
 class Forecast(Struct, frozen=True):
     """What a command would do with the shard copies. Nodes are identified by their node names."""
@@ -57,22 +60,25 @@ def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
     restarts_by_round = _restarts_by_round(observation, forecast)
     restarting = {name for names in restarts_by_round for name in names}
     copied = [move.file for move in forecast.moves if not move.drops]
+    gained, lost = _changed_files(observation, forecast)
+    all_lost = chain(*lost.values(), *map(observation.mapped_on, forecast.removed))
     return PlanSummary(
-        pods=_plan_pods(observation, forecast),
+        pods=_plan_pods(observation, forecast, gained, lost),
         copies_to_copy=len(copied),
         bytes_to_copy=_total_size(copied, forecast.sizes),
         copies_to_drop=len(forecast.moves) - len(copied),
         restarts=[node.pod for node in observation.nodes if node.name in restarting],
         wait_seconds=_seconds_to_wait(observation, forecast, restarts_by_round),
-        databases_with_rewinds=len(_databases_losing_copies(observation, forecast)),
+        databases_with_rewinds=len({file.database for file in all_lost}),
         notes=_notes(observation),
     )
 
 
-def _plan_pods(observation: Observation, forecast: Forecast) -> list[PodPlan]:
+def _plan_pods(
+    observation: Observation, forecast: Forecast, gained: Files, lost: Files
+) -> list[PodPlan]:
     pod_by_name = {**observation.pod_by_name, **forecast.joining}
     name_by_pod = {pod: name for name, pod in pod_by_name.items()}
-    gained, lost = _changed_files(observation, forecast)
     new_pods = [*forecast.joining.values()]
     plans = []
     for pod in [*observation.topology.pod_names, *new_pods]:
@@ -87,9 +93,7 @@ def _plan_pods(observation: Observation, forecast: Forecast) -> list[PodPlan]:
     return plans
 
 
-def _changed_files(
-    observation: Observation, forecast: Forecast
-) -> tuple[Mapping[str, set[ShardFile]], Mapping[str, set[ShardFile]]]:
+def _changed_files(observation: Observation, forecast: Forecast) -> tuple[Files, Files]:
     """Returns the files that each node gains, and those that it loses, by node name."""
     gained, lost = defaultdict[str, set[ShardFile]](set), defaultdict[str, set[ShardFile]](set)
     # Moves that have begun: the shard map lists the new copy already, but still lists the old one.
@@ -107,12 +111,6 @@ def _changed_files(
             gained[move.source].discard(move.file)
             lost[move.source].add(move.file)
     return gained, lost
-
-
-def _databases_losing_copies(observation: Observation, forecast: Forecast) -> set[str]:
-    _, lost = _changed_files(observation, forecast)
-    files = chain(*lost.values(), *map(observation.mapped_on, forecast.removed))
-    return {file.database for file in files}
 
 
 def _total_size(files: Collection[ShardFile], sizes: Sizes) -> int | None:

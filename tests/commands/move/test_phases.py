@@ -7,10 +7,7 @@ could still be running, before a drained source has restarted, or when the new c
 import pytest
 from msgspec.structs import replace
 
-from couchdiscover.commands.move.phases import (
-    continue_moves,
-    without_old_copies,
-)
+from couchdiscover.commands.move.phases import continue_moves, without_old_copies
 from couchdiscover.couch.answers import edited_map_document, shard_map_of
 from couchdiscover.couch.shards import PLACEHOLDER_SUFFIX, NewCopy, ShardMap
 from tests.support.stubs.observations import RANGE, cluster, database, name, names, observation
@@ -161,7 +158,7 @@ def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
 
 
 def test_a_move_in_an_unknown_format_removes_no_copy() -> None:
-    owners = {RANGE: [name(0), name(1)]}
+    owners = {RANGE: (name(0), name(1))}
     document = edited_map_document({"_id": "orders"}, owners, {RANGE: MOVING})
     assert document is not None
     document["couchdiscover"]["version"] = UNKNOWN_FORMAT_VERSION

@@ -10,12 +10,12 @@ two ways:
   revision of a design document triggers another notification, and a move does not edit an
   application's documents. So a warning tells the user to save the design document again.
 
-The methods raise CouchFailure if a request fails.
+The functions raise CouchFailure if a request fails.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from couchdiscover.commands.move.journal import Digest, digest
+from couchdiscover.commands.move.journal import Digest, Fills, digest
 from couchdiscover.couch.answers import Document
 from couchdiscover.couch.reader import INDEX_KINDS, NodeReader, is_indexed, validation_functions
 from couchdiscover.couch.shards import Copy
@@ -32,50 +32,44 @@ def read_designs_of(readers: Readers, copies: Collection[Copy]) -> DesignsByCopy
     return {copy: found[copy.file.database] for copy in copies}
 
 
-class KnownDesigns:
-    """Remembers which design documents were current when this run created each new file."""
+def remember_designs(fills: Fills, designs: DesignsByCopy) -> None:
+    """Records what these copies will load. Call it before creating them."""
+    for copy, documents in designs.items():
+        fills.functions[copy] = digest(validation_functions(copy.file.database, documents))
+        fills.indexes[copy] = {*map(_definition_of, filter(is_indexed, documents))}
 
-    def __init__(self) -> None:
-        self._functions = dict[Copy, Digest]()
-        self._indexes = dict[Copy, set[Digest]]()
 
-    def remember(self, designs: DesignsByCopy) -> None:
-        """Records what these copies will load. Call it before creating them."""
-        for copy, documents in designs.items():
-            self._functions[copy] = digest(validation_functions(copy.file.database, documents))
-            self._indexes[copy] = {*map(_definition_of, filter(is_indexed, documents))}
+def take_unindexed(readers: Readers, fills: Fills, designs: DesignsByCopy) -> Iterator[Copy]:
+    """Yields the copies that could lack one of these indexes, which the caller must build.
 
-    def take_unindexed(self, readers: Readers, designs: DesignsByCopy) -> list[Copy]:
-        """Returns the copies that could lack one of these indexes, which the caller must build.
+    Of a file that this run has not created, we only know which views CouchDB has opened in it.
+    """
+    for copy, documents in designs.items():
+        indexed = [*filter(is_indexed, documents)]
+        present = {*map(_definition_of, indexed)}
+        if copy in fills.indexes:
+            is_complete = present <= fills.indexes[copy]
+        else:
+            opened = readers.of_node(copy.node).opened_views(copy.file) if indexed else ()
+            is_complete = all(each["_id"] in opened for each in indexed if each.get("views"))
+        fills.indexes[copy] = present
+        if not is_complete:
+            yield copy
 
-        Of a file that this run has not created, we only know which views CouchDB has opened in it.
-        """
-        unindexed = []
-        for copy, documents in designs.items():
-            indexed = [*filter(is_indexed, documents)]
-            present = {*map(_definition_of, indexed)}
-            if copy in self._indexes:
-                is_complete = present <= self._indexes[copy]
-            else:
-                opened = readers.of_node(copy.node).opened_views(copy.file) if indexed else ()
-                is_complete = all(each["_id"] in opened for each in indexed if each.get("views"))
-            self._indexes[copy] = present
-            unindexed += [] if is_complete else [copy]
-        return unindexed
 
-    def pop_outdated_databases(self, designs: DesignsByCopy) -> set[str]:
-        """Forgets these copies, and returns the databases that could use outdated functions.
+def pop_outdated_databases(fills: Fills, designs: DesignsByCopy) -> set[str]:
+    """Forgets these copies, and returns the databases that could use outdated functions.
 
-        That applies if the functions have changed since ``remember``. It also applies if a database
-        has functions and its file predates this run, because we do not know what that file loaded.
-        """
-        outdated = set[str]()
-        for copy, documents in designs.items():
-            self._indexes.pop(copy, None)
-            present = digest(validation_functions(copy.file.database, documents))
-            if self._functions.pop(copy, digest([])) != present:
-                outdated.add(copy.file.database)
-        return outdated
+    That applies if the functions have changed since ``remember_designs``. It also applies if a
+    database has functions and its file predates this run, because we do not know what it loaded.
+    """
+    outdated = set[str]()
+    for copy, documents in designs.items():
+        fills.indexes.pop(copy, None)
+        present = digest(validation_functions(copy.file.database, documents))
+        if fills.functions.pop(copy, digest([])) != present:
+            outdated.add(copy.file.database)
+    return outdated
 
 
 def _definition_of(design: Document) -> Digest:

@@ -14,7 +14,8 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from couchdiscover.commands.move.apply.context import MoveContext
-from couchdiscover.commands.move.internals import MapChange
+from couchdiscover.commands.move.journal import map_digest
+from couchdiscover.commands.move.observe import find_revived
 from couchdiscover.commands.run.repair.apply.listeners import (
     record_pending_restart,
     restart_peruser,
@@ -30,16 +31,14 @@ from couchdiscover.couch.shards import NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.missing_maps import RING_SECONDS
 
-_WAITING_TO = "to use the new shard maps"
-"""Completes the message "waiting for POD"."""
+Edit = Callable[[ShardMap], ShardMap]
+"""Returns a shard map with the ``by_range`` and ``moving`` that it should have."""
 
 FindBehind = Callable[[Collection[str]], list[str]]
 """Queries the nodes with these names, and returns those that do not have a change yet."""
 
 
-def edit_maps(
-    context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
-) -> None:
+def edit_maps(context: MoveContext, databases: Sequence[str], change: Edit) -> None:
     """Applies ``change`` to these shard maps, and waits until all available nodes use the result.
 
     If the copies of the users database change, this also restarts ``couch_peruser``, which does not
@@ -86,9 +85,7 @@ def _changes_copies(context: MoveContext, document: Document) -> bool:
     return before is None or copies_in(before) != copies_in(shard_map_of(document))
 
 
-def edit_maps_without_waiting(
-    context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
-) -> None:
+def edit_maps_without_waiting(context: MoveContext, databases: Sequence[str], change: Edit) -> None:
     """Edits shard maps without waiting for the other nodes, to clean up after a volume filled up.
 
     That node cannot store the new maps, so ``edit_maps`` would wait in vain. Nothing may rely on
@@ -99,16 +96,14 @@ def edit_maps_without_waiting(
         context.first_writer.put_maps(documents)
 
 
-def _prepare_edits(
-    context: MoveContext, databases: Sequence[str], change: Callable[[ShardMap], MapChange]
-) -> list[Document]:
+def _prepare_edits(context: MoveContext, databases: Sequence[str], change: Edit) -> list[Document]:
     """Returns the edited documents of the shard maps that change."""
     _fail_if_database_revived(context)
     documents = list[Document]()
     for document in context.first_writer.map_documents(databases).values():
         shard_map = shard_map_of(document)
         # Lets the next check recognize a deletion that conflicts with this edit.
-        context.map_edits.add(shard_map)
+        context.journal.maps.replaced.add(map_digest(shard_map))
         changed = change(shard_map)
         # `edited_map_document` returns None if nothing would change.
         if updated := edited_map_document(document, changed.by_range, changed.moving):
@@ -124,7 +119,7 @@ def _fail_if_database_revived(context: MoveContext) -> None:
     looks for such conflicts with the edits that this run has noted.
     """
     # One database is enough: the failure leads to a new plan, which deletes any others.
-    for shard_map in context.map_edits.find_revived(context.readers):
+    for shard_map in find_revived(context.readers, context.journal.maps):
         context.first_writer.delete_map(shard_map.database, shard_map.revision)
         raise CouchFailure(f"{shard_map.database} was deleted")
 
@@ -173,6 +168,6 @@ def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: 
             for name in behind:
                 context.writer(name).copy_maps(context.first_writer, databases)
             copy_at = context.clock.now() + RING_SECONDS
-        return context.still_waiting_for(behind, _WAITING_TO, left=len(behind))
+        return context.still_waiting_for(behind, "to use the new shard maps", left=len(behind))
 
     context.wait(poll)

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from couchdiscover.commands.move import internals
 from couchdiscover.commands.move.apply.context import MoveContext
-from couchdiscover.couch.answers import shard_map_of
+from couchdiscover.commands.move.observe import read_maps
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter
@@ -41,8 +41,7 @@ def redirect_placeholders(context: MoveContext, databases: Sequence[str]) -> Non
     gone.
     """
     redirects = dict[Copy, internals.Redirect]()
-    for document in context.first_writer.map_documents(databases).values():
-        shard_map = shard_map_of(document)
+    for shard_map in read_maps(context.first_writer, databases).values():
         redirects |= internals.redirects_of(shard_map, context.observation.available_names)
     _set_redirects(context.readers, redirects)
 
