@@ -14,7 +14,7 @@ from couchdiscover.output.listing import join_names
 WORTH_SUGGESTING = 100_000
 """From how many documents on a dry run suggests ``--copy-files``. They take about two minutes."""
 
-FILES_AT_ONCE = 200
+SOURCES_AT_ONCE = 200
 """How many files are read together, which limits the memory for their checkpoints."""
 
 
@@ -25,7 +25,7 @@ def comment_on_files(session: Session) -> None:
         return
     sources = (step.move.transfer.source for step in history.planned if isinstance(step, CopyShard))
     documents, compacted, unread = 0, set[str](), set[str]()
-    for batch in batches(sources, FILES_AT_ONCE):
+    for batch in batches(sources, SOURCES_AT_ONCE):
         readings = move_readers(session, observation).ask_copies(batch, read_copy).values
         for copy in batch:
             if (reading := readings.get(copy)) is None:
