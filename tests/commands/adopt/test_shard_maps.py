@@ -4,16 +4,22 @@ A wrong map could lose a range, list a file that does not exist, or list an empt
 that has the documents. Several of these tests generate their cases with Hypothesis.
 """
 
+import re
 from collections.abc import Mapping
 from zlib import crc32
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
-from couchdiscover.commands.adopt.shard_maps import MapCase, decide_on_map, new_ranges
+from couchdiscover.commands.adopt.shard_maps import adopted_document, new_ranges
 from couchdiscover.couch.answers import edited_map_document
 from couchdiscover.couch.shards import Copy, FileInfo, ShardMap, count_copies, has_hash
+from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.testbed import Proceed
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import Make, ask, put
 
 HERE = ("a@now", "b@now", "c@now")
 GONE = ("a@then", "b@then", "c@then")
@@ -61,35 +67,55 @@ def test_a_partition_decides_where_its_documents_are() -> None:
     assert halves == whole
 
 
+@pytest.mark.parametrize(("owner", "written"), [("a@now", None), ("a@then", ["a@now"])])
+def test_a_map_is_rewritten_only_if_it_has_an_old_name(
+    owner: str, written: list[str] | None
+) -> None:
+    whole, new_names = "00000000-ffffffff", {"a@then": "a@now"}
+    shard_map = ShardMap("db", {whole: (owner,)}, suffix=".1")
+    files = {Copy("a@now", shard_map.file(whole)): FileInfo("0" * 32, 1, 0, 1, 0)}
+    ranges = new_ranges(shard_map, new_names, GONE, HERE, files)
+    assert ranges == {whole: ("a@now",)}
+
+    present = {"_id": "db", "by_range": {whole: [owner]}}
+    document = adopted_document(present, replace(shard_map, by_range=ranges), new_names)
+
+    assert (document and document["by_range"][whole]) == written
+
+
 @pytest.mark.parametrize(
-    ("owner", "has_file", "is_read", "case", "written"),
+    ("pods", "reason", "message"),
     [
-        pytest.param("a@then", True, False, MapCase.UNREADABLE, None, id="a copy is unreadable"),
-        pytest.param("a@then", False, False, MapCase.UNREADABLE, None, id="unread is not lost"),
-        pytest.param("a@then", False, True, MapCase.RANGE_LOST, None, id="no node has the file"),
-        pytest.param("a@now", True, True, MapCase.CORRECT, None, id="the map has the new name"),
-        pytest.param("a@then", True, True, MapCase.OUTDATED, ["a@now"], id="it has the old name"),
+        pytest.param("1", "damaged", "cannot be read", id="a copy is unreadable"),
+        pytest.param("012", "damaged", "cannot be read", id="unread is not lost"),
+        pytest.param("012", "no_db_file", "has lost a shard range", id="no node has the file"),
     ],
 )
 def test_a_map_is_rewritten_only_if_its_copies_were_read_and_found(
-    owner: str, has_file: bool, is_read: bool, case: MapCase, written: list[str] | None
+    make_sandbox: Make, pods: str, reason: str, message: str
 ) -> None:
-    whole = "00000000-ffffffff"
-    shard_map = ShardMap("db", {whole: (owner,)}, suffix=".1")
-    copy = Copy("a@now", shard_map.file(whole))
-    files = {copy: FileInfo("0" * 32, 1, 0, 1, 0)} if has_file else {}
-    ranges = new_ranges(shard_map, {"a@then": "a@now"}, GONE, HERE, files)
-    document = {"_id": "db", "by_range": {whole: [owner]}}
+    sandbox = form_cluster(make_sandbox(3, namespace="prod"))
+    for database in ("three", "other"):
+        put(sandbox, "couchdb-0", f"/{database}?q=1")
+        put(sandbox, "couchdb-0", f"/{database}/document", {})
+    sandbox.network.skip(60)
+    sandbox.rename(namespace="restored")
+    sandbox.network.skip(60)
+    before = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/three")
 
-    decision = decide_on_map(shard_map, document, ranges, is_read=is_read)
+    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if pod[-1] in pods and re.search(r"three\.\d+$", request.path):
+            return Response(
+                404 if reason == "no_db_file" else 500, {"error": "e", "reason": reason}
+            )
+        return proceed()
 
-    assert decision.case is case
-    if written is None:
-        assert (decision.shard_map, decision.document) == (shard_map, None)
-    else:
-        assert decision.shard_map.by_range == {whole: tuple(written)}
-        assert decision.document is not None
-        assert decision.document["by_range"] == {whole: written}
+    sandbox.intercept = intercept
+    ended = run(sandbox, "adopt", "--timeout=5")
+    assert ended.code != 0
+    assert message in ended.err
+    assert ask(sandbox, "couchdb-0", "/_node/_local/_dbs/three") == before
+    assert ask(sandbox, "couchdb-0", "/other")["doc_count"] == 1
 
 
 @given(maps, places, copies())
