@@ -28,6 +28,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Generic
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
@@ -53,27 +54,23 @@ STEP_LINES = 10
 """How many steps of one kind are logged, so that a long series does not flood the log."""
 
 
-class StepRunner(Generic[OwnStep]):
+class StepRunner(Struct, Generic[OwnStep]):
     """Passes steps to the command's applier, and records their outcomes in the history."""
 
-    def __init__(
-        self,
-        session: Session,
-        planner: Planner[OwnStep],
-        applier: Applier[OwnStep],
-        waiting: Waiting,
-    ) -> None:
-        self._session = session
-        self._planner = planner
-        self._applier = applier
-        self._waiting = waiting
-        self._attempts = session.history.attempts
+    _session: Session
+    _planner: Planner[OwnStep]
+    _applier: Applier[OwnStep]
+    _waiting: Waiting
+    _completed_by_kind: Counter[str] = field(default_factory=Counter)
+    """How many steps of each kind have changed something, to limit the log. Never reset."""
+    _logged_in_stage: set[str] = field(default_factory=set)
+    """The lines that were logged since ``apply`` began the current stage."""
+    _tried_recording_steps: set[Step] = field(default_factory=set)
+
+    @property
+    def _attempts(self) -> dict[Step, Attempts]:
         """The attempts of each step. A step that equals an earlier one counts as a retry."""
-        self._completed_by_kind = Counter[str]()
-        """How many steps of each kind have changed something, to limit the log. Never reset."""
-        self._logged_in_stage = set[str]()
-        """The lines that were logged since ``apply`` began the current stage."""
-        self._tried_recording_steps = set[Step]()
+        return self._session.history.attempts
 
     def delay_if_just_tried(self, verdict: Verdict[OwnStep]) -> Verdict[OwnStep]:
         """Applies the retry policy to a verdict: lets it pass, delays it, or gives up on a step.
@@ -84,21 +81,15 @@ class StepRunner(Generic[OwnStep]):
         * If the planner can do without the step, we warn, and replace the session's settings so
           that later plans omit it. The verdict becomes a ``Wait``, because it still has the step.
         * Otherwise, if its last attempt succeeded without an effect, we raise Incomplete.
-        """
-        if isinstance(verdict, Apply):
-            return self._check_attempts(verdict.steps) or verdict
-        return verdict
 
-    def _check_attempts(self, steps: Sequence[Step]) -> Wait | None:
-        """Returns why these steps cannot be applied now, or None if at least one of them is due.
-
-        Only the first due step is checked against ``TRIES``, which can raise Incomplete or change
-        the settings (``_skip_or_give_up``). A later step gets its turn once the steps before it are
-        no longer planned or not due, so it can be tried more often than that.
+        A later step gets its turn once the steps before it are no longer planned or not due, so it
+        can be tried more often than that.
         """
-        due = next(filter(self._is_due, steps), None)
+        if not isinstance(verdict, Apply):
+            return verdict
+        due = next(filter(self._is_due, verdict.steps), None)
         if due is None:
-            return self._wait_after_last_try(steps)
+            return self._wait_after_last_try(verdict.steps)
         attempts = self._attempts.get(due, Attempts())
         settings_of_plan = self._session.settings
         if attempts.count >= TRIES:
@@ -110,7 +101,7 @@ class StepRunner(Generic[OwnStep]):
             return Wait(
                 reason=f"Planning again, after failing to {due.describe().action}.", pause=0
             )
-        return None
+        return verdict
 
     def _is_due(self, step: Step) -> bool:
         """Whether a step is new, or the pause after its last attempt is over.

@@ -38,7 +38,7 @@ or ``--timeout 0`` makes a *single attempt*: it may re-read the cluster, but not
 import math
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
@@ -267,31 +267,26 @@ class Waiting:
 
     def until_done(self, poll: Callable[[], Wait | None]) -> None:
         """Calls ``poll`` until it returns None. Raises TimedOut (see ``planner.Waiter``)."""
-        with self._watchdog.waiting_in_step() as report:
-            for wait in self._polls(poll):
-                if wait.progress is not None:
-                    report(wait.progress)
-
-    def _polls(self, poll: Callable[[], Wait | None]) -> Iterator[Wait]:
-        """Yields what ``poll`` returns, with pauses, until that is None. Raises TimedOut."""
         clock, deadline = self._session.runtime.clock, self._session.deadline
         started = clock.now()
         failure: Failure | None = None
-        while (wait := poll()) is not None:
-            yield wait  # ``until_done`` now reports the progress, which can extend the deadline
-            # After the deadline, a poll has too little time to reproduce the failure, so keep it.
-            earlier = failure if deadline.has_run_out else None
-            latest = self._session.failures.take()
-            self._count_rejection(latest)
-            failure = latest or earlier
-            wait, waited = replace(wait, failure=failure), clock.now() - started
-            if waited >= SPREAD_SECONDS:  # most of these waits are too short to mention
-                self._log_and_remember(wait)
-            # Poll less often as the wait gets longer, but at least as often as ``poll`` asks for.
-            backoff = min(max(SHORTEST_POLL, waited / 20), LONGEST_POLL)
-            clock.sleep(min(backoff, wait.pause or math.inf))
-            if deadline.passed:
-                raise self._timed_out(self._with_failure(wait))
+        with self._watchdog.waiting_in_step() as report:
+            while (wait := poll()) is not None:
+                if wait.progress is not None:
+                    report(wait.progress)  # can extend the deadline
+                # After the deadline, a poll has too little time to repeat the failure, so keep it.
+                earlier = failure if deadline.has_run_out else None
+                latest = self._session.failures.take()
+                self._count_rejection(latest)
+                failure = latest or earlier
+                wait, waited = replace(wait, failure=failure), clock.now() - started
+                if waited >= SPREAD_SECONDS:  # most of these waits are too short to mention
+                    self._log_and_remember(wait)
+                # Poll less often as the wait gets longer, but as often as ``poll`` asks for.
+                backoff = min(max(SHORTEST_POLL, waited / 20), LONGEST_POLL)
+                clock.sleep(min(backoff, wait.pause or math.inf))
+                if deadline.passed:
+                    raise self._timed_out(self._with_failure(wait))
 
 
 # --- waiting for Kubernetes only ---

@@ -44,34 +44,26 @@ RATE_SECONDS = 5.0
 class _Line(Struct, frozen=True):
     """A ``Progress`` put into words."""
 
-    work: Work
+    progress: Progress
+    reported_at: float
+    """When this was true, so that a wait can count down from there."""
     numbers: str
     """The part that changes, such as "12 s left"."""
-    heading: str = ""
+    heading: str
 
     @property
     def title(self) -> str:
         """The part that stays the same while the numbers change, and so identifies the work."""
-        return f"{self.heading}, {self.work.value.lower()}" if self.heading else self.work.value
+        work = self.progress.work.value
+        return f"{self.heading}, {work.lower()}" if self.heading else work
 
     @property
     def beside_bar(self) -> str:
         """The text with the heading on a line of its own, so that a bar fits into 80 columns."""
-        return f"{self.heading}\n{self.work.value}: {self.numbers}".lstrip()
+        return f"{self.heading}\n{self.progress.work.value}: {self.numbers}".lstrip()
 
     def __str__(self) -> str:
         return f"{self.title}: {self.numbers}"
-
-
-class _Countdown(Struct, frozen=True):
-    """The progress of a wait, with the time of its report, so that we can count down from there."""
-
-    progress: Progress
-    reported_at: float
-
-    def at(self, now: float) -> Progress:
-        """Returns what is left of the wait at a later time."""
-        return replace(self.progress, left=max(0.0, self.progress.left - (now - self.reported_at)))
 
 
 class _Schedule(Struct):
@@ -94,8 +86,8 @@ class ProgressDisplay:
     * The *countdown* of a wait. If "30 s left" was reported 10 s ago, ``repeat`` shows "20 s left".
 
     Only ``repeat`` takes the mutex, which keeps two threads from logging the same line. The other
-    methods can change the fields meanwhile, so ``repeat`` reads the line, the countdown and the bar
-    into local variables before it uses them.
+    methods can change the fields meanwhile, so ``repeat`` reads the line and the bar into local
+    variables before it uses them.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
@@ -105,8 +97,6 @@ class ProgressDisplay:
         """Set by the first report of copied bytes under a heading. ``set_heading`` resets it."""
         self._line: _Line | None = None
         """The latest report. ``show`` sets it, and ``_clear`` resets it."""
-        self._countdown: _Countdown | None = None
-        """Set together with ``_line`` if that shows a wait, whose seconds pass between reports."""
         self._schedules = dict[str, _Schedule]()
         """By the line's title, from the work's first report until ``_finish`` or ``close``. Within
         ``reading``, there is also an entry whose title is ``STILL_READING``."""
@@ -130,13 +120,12 @@ class ProgressDisplay:
         quiet = 0.0 if self._heading else QUIET_SECONDS
         schedule = self._schedules.setdefault(line.title, _Schedule(now + quiet))
         self._line = line
-        self._countdown = _Countdown(progress, now) if progress.unit == SECONDS else None
         if (output := terminal_output()) is None:
             self.repeat()  # without a terminal, log a line instead of drawing a bar
         elif now >= schedule.due_at:
             schedule.was_shown = True
             self._bar = self._bar or _start_bar(output)
-            _update_bar(self._bar, line, progress)
+            _update_bar(self._bar, line)
 
     def _line_of(self, progress: Progress) -> _Line:
         """Puts a report into words.
@@ -144,15 +133,14 @@ class ProgressDisplay:
         For example, "12 s left", "3 of 8 nodes done, 5 left" or, under a heading, "5 nodes left".
         """
         left, total, unit = math.ceil(progress.left), progress.total or 0, progress.unit
-        if not self._heading and unit == SECONDS:
-            return _Line(progress.work, f"{left:,} s left")
-        if not self._heading:
+        if self._heading or unit == SECONDS:
+            amount = describe_size(left) if unit == BYTES else _count(left, unit)
+            numbers = f"{amount} left{self._describe_rate(progress)}"
+        else:
             numbers = f"{total - left:,} of {total:,} {unit} done, {left:,} left"
             if progress.partial_bytes:
                 numbers += f" ({describe_size(progress.partial_bytes)} so far)"
-            return _Line(progress.work, numbers)
-        amount = describe_size(left) if unit == BYTES else _count(left, unit)
-        return _Line(progress.work, f"{amount} left{self._describe_rate(progress)}", self._heading)
+        return _Line(progress, self._now(), numbers, self._heading)
 
     def _describe_rate(self, progress: Progress) -> str:
         """Returns for example ", 1.8 MB/s, about 3 min", from the average under this heading."""
@@ -187,11 +175,11 @@ class ProgressDisplay:
         with self._mutex:
             line, now = self._line, self._now()
             # A wait shrinks even without a new report.
-            if (countdown := self._countdown) is not None:
-                progress = countdown.at(now)
-                line = self._line_of(progress)
+            if line is not None and line.progress.unit == SECONDS:
+                left = max(0.0, line.progress.left - (now - line.reported_at))
+                line = self._line_of(replace(line.progress, left=left))
                 if (bar := self._bar) is not None:
-                    _update_bar(bar, line, progress)
+                    _update_bar(bar, line)
             schedule = self._schedules.get(line.title if line else STILL_READING)
             # Check the time first: every request calls this, and detecting a terminal is slow.
             if schedule is None or now < schedule.due_at or terminal_output() is not None:
@@ -214,7 +202,7 @@ class ProgressDisplay:
 
     def _clear(self) -> None:
         """Forgets the current line and removes the bar, but keeps the schedules and heading."""
-        self._line = self._countdown = None
+        self._line = None
         if self._bar is not None:
             self._bar.stop()
             self._bar = None
@@ -227,9 +215,9 @@ def _count(number: int, unit: str) -> str:
     return f"{number:,} {unit}"
 
 
-def _update_bar(bar: "rich.progress.Progress", line: _Line, progress: Progress) -> None:
+def _update_bar(bar: "rich.progress.Progress", line: _Line) -> None:
     (task,) = bar.task_ids
-    bar.update(task, description=line.beside_bar, completed=progress.fraction_done, total=1)
+    bar.update(task, description=line.beside_bar, completed=line.progress.fraction_done, total=1)
 
 
 def _start_bar(output: Output) -> "rich.progress.Progress":

@@ -17,44 +17,38 @@ from couchdiscover.kube.objects import Autoscaler, Metadata
 
 
 class Manager(Struct, frozen=True):
-    """A tool that manages the replicas, in the words that our messages use for it."""
+    """A tool that manages the replicas. Any one of its traces in the metadata identifies it."""
 
     name: str
     """The subject of a sentence, for example "Argo CD"."""
     place: str
     """Where a user changes the replicas, for example "in the Application's source"."""
-
-
-class _Signs(Struct, frozen=True):
-    """The traces that a tool leaves in a StatefulSet's metadata. Any one of them identifies it."""
-
-    manager: Manager
-    keys: tuple[str, ...]
+    keys: tuple[str, ...] = ()
     """The keys of the labels or annotations that the tool sets."""
-    field_managers: tuple[str, ...]
+    field_managers: tuple[str, ...] = ()
     """The names under which the tool appears in ``managedFields``."""
 
 
 _TOOLS = (  # Flux comes before Helm, because its releases have Helm's signs, too
-    _Signs(
-        Manager("Flux", "in Flux's source"),
+    Manager(
+        "Flux",
+        "in Flux's source",
         ("helm.toolkit.fluxcd.io/name", "kustomize.toolkit.fluxcd.io/name"),
         ("helm-controller", "kustomize-controller"),
     ),
-    _Signs(
-        Manager("Argo CD", "in the Application's source"),
+    Manager(
+        "Argo CD",
+        "in the Application's source",
         ("argocd.argoproj.io/tracking-id", "argocd.argoproj.io/instance"),
         ("argocd-controller", "argocd-application-controller"),
     ),
-    _Signs(
-        Manager("Helm", "with `helm upgrade`"),
-        ("meta.helm.sh/release-name",),
-        ("helm",),
-    ),
+    Manager("Helm", "with `helm upgrade`", ("meta.helm.sh/release-name",), ("helm",)),
 )
 
 _AUTOSCALERS = {"kube-controller-manager", "keda", "keda-operator"}
 """The names under which autoscalers appear in ``managedFields`` for the ``scale`` subresource."""
+
+_IN_AUTOSCALER = "in the autoscaler"
 
 
 def find_manager(statefulset: Metadata, autoscalers: Sequence[Autoscaler] | None) -> Manager | None:
@@ -66,29 +60,18 @@ def find_manager(statefulset: Metadata, autoscalers: Sequence[Autoscaler] | None
     for owner in statefulset.owner_references:
         if owner.controller:
             return Manager(f"{owner.kind} {owner.name}", f"in this {owner.kind}")
-    if autoscaler := _find_autoscaler(statefulset, autoscalers):
-        return autoscaler
+    scalers = {each.manager for each in statefulset.managed_fields if each.subresource == "scale"}
+    if autoscalers is None and scalers & _AUTOSCALERS:
+        return Manager("An autoscaler", _IN_AUTOSCALER)
+    for autoscaler in autoscalers or ():
+        target = autoscaler.spec.scale_target_ref
+        if (target.kind, target.name) == ("StatefulSet", statefulset.name):
+            return Manager(f"HorizontalPodAutoscaler {autoscaler.metadata.name}", _IN_AUTOSCALER)
     keys = statefulset.labels.keys() | statefulset.annotations.keys()
     field_managers = {entry.manager for entry in statefulset.managed_fields}
     for tool in _TOOLS:
         if keys.intersection(tool.keys) or field_managers.intersection(tool.field_managers):
-            return tool.manager
-    return None
-
-
-def _find_autoscaler(
-    statefulset: Metadata, autoscalers: Sequence[Autoscaler] | None
-) -> Manager | None:
-    place = "in the autoscaler"
-    if autoscalers is None:
-        scalers = {
-            entry.manager for entry in statefulset.managed_fields if entry.subresource == "scale"
-        }
-        return Manager("An autoscaler", place) if scalers & _AUTOSCALERS else None
-    for autoscaler in autoscalers:
-        target = autoscaler.spec.scale_target_ref
-        if (target.kind, target.name) == ("StatefulSet", statefulset.name):
-            return Manager(f"HorizontalPodAutoscaler {autoscaler.metadata.name}", place)
+            return tool
     return None
 
 

@@ -22,33 +22,23 @@ This module does no I/O.
 """
 
 from collections.abc import Collection, Sequence
-from enum import Enum, auto
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 
-class ScaleDownPhase(Enum):
-    """What a scale-down does with its next observation."""
-
-    JUDGING = auto()
-    """It checks whether the pods can be removed without a drain."""
-    DRAINING = auto()
-    """It moves the pods' data to other nodes, and verifies the result."""
-    DRAINED = auto()
-    """It checks the pods again, and now also accepts those whose drain it has verified."""
-
-
 class ScaleDown(Struct, frozen=True):
-    """The state of a scale-down. It exists only in memory, so every run starts with JUDGING."""
+    """The state of a scale-down. It exists only in memory, so every run starts with JUDGING.
+
+    DRAINED judges the pods as JUDGING does, but also accepts those with verified ``volumes``.
+    """
 
     unread_pods: frozenset[str]
     """The pods that the user wants removed without reading their data (``--remove-unread``), except
     those that were seen as connected members."""
-    phase: ScaleDownPhase = ScaleDownPhase.JUDGING
-    outside: frozenset[str] = frozenset()
-    """While DRAINING: the pods that stay outside of the drain, because they can already be removed,
-    and either do not respond or are not members. This includes the ``unread_pods``."""
+    outside: frozenset[str] | None = None
+    """None unless DRAINING. Then, the pods that stay outside of the drain, because they can already
+    be removed, and either do not respond or are not members. This includes the ``unread_pods``."""
     volumes: frozenset[str] = frozenset()
     """When DRAINED: the UUIDs of the volumes whose drain was verified."""
     verified: Sequence[str] = ()
@@ -57,7 +47,7 @@ class ScaleDown(Struct, frozen=True):
     @property
     def ignored_pods(self) -> frozenset[str]:
         """The pods that an observation in this phase must leave out."""
-        return self.outside if self.phase is ScaleDownPhase.DRAINING else self.unread_pods
+        return self.unread_pods if self.outside is None else self.outside
 
     def with_connected(self, pods: Collection[str]) -> "ScaleDown":
         """Returns the state after these pods were seen running as connected members.
@@ -66,23 +56,21 @@ class ScaleDown(Struct, frozen=True):
         unread, and if the drain has left one of them out, the scale-down starts over.
         """
         unread = self.unread_pods.difference(pods)
-        if self.outside.isdisjoint(pods):
+        if self.outside is None or self.outside.isdisjoint(pods):
             return replace(self, unread_pods=unread)
-        return ScaleDown(unread, ScaleDownPhase.JUDGING)
+        return ScaleDown(unread)
 
     def draining(self, outside: Collection[str]) -> "ScaleDown":
         """Returns the state for a drain that leaves out the ``outside`` pods."""
-        return ScaleDown(self.unread_pods, ScaleDownPhase.DRAINING, outside=frozenset(outside))
+        return ScaleDown(self.unread_pods, outside=frozenset(outside))
 
     def drained(self, volumes: Collection[str], verified: Sequence[str]) -> "ScaleDown":
         """Returns the state after a successful drain of these volumes."""
-        return ScaleDown(
-            self.unread_pods, ScaleDownPhase.DRAINED, volumes=frozenset(volumes), verified=verified
-        )
+        return ScaleDown(self.unread_pods, volumes=frozenset(volumes), verified=verified)
 
     def waiting(self) -> "ScaleDown":
         """Returns the state for a wait, which is JUDGING.
 
         Anything can happen during a wait, so a finished drain has to be verified again.
         """
-        return ScaleDown(self.unread_pods, ScaleDownPhase.JUDGING)
+        return ScaleDown(self.unread_pods)

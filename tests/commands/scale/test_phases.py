@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from couchdiscover.commands.scale.phases import ScaleDown, ScaleDownPhase
+from couchdiscover.commands.scale.phases import ScaleDown
 
 # Pods are named for their role: "unread" was given with --remove-unread, and "without-volume" can
 # be removed as it is, so a drain does not wait for it.
@@ -30,78 +30,74 @@ def connected(pod: str) -> Event:
         pytest.param(
             JUDGING,
             connected("other"),
-            ScaleDownPhase.JUDGING,
+            "JUDGING",
             {"unread"},
             id="judging, another pod connects",
         ),
         pytest.param(
             JUDGING,
             connected("unread"),
-            ScaleDownPhase.JUDGING,
+            "JUDGING",
             set(),
             id="judging, an unread pod connects",
         ),
-        pytest.param(
-            JUDGING, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}, id="judging, a wait"
-        ),
+        pytest.param(JUDGING, ScaleDown.waiting, "JUDGING", {"unread"}, id="judging, a wait"),
         pytest.param(
             DRAINING,
             connected("other"),
-            ScaleDownPhase.DRAINING,
+            "DRAINING",
             {"unread", "without-volume"},
             id="draining, another pod connects",
         ),
         pytest.param(
             DRAINING,
             connected("without-volume"),
-            ScaleDownPhase.JUDGING,
+            "JUDGING",
             {"unread"},
             id="draining, a pod without a volume connects",
         ),
         pytest.param(
             DRAINING,
             connected("unread"),
-            ScaleDownPhase.JUDGING,
+            "JUDGING",
             set(),
             id="draining, an unread pod connects",
         ),
         pytest.param(
             DRAINING,
             lambda state: state.drained(["a volume"], []),
-            ScaleDownPhase.DRAINED,
+            "DRAINED",
             {"unread"},
             id="draining, the drain ends",
         ),
         pytest.param(
             DRAINED,
             connected("other"),
-            ScaleDownPhase.DRAINED,
+            "DRAINED",
             {"unread"},
             id="drained, another pod connects",
         ),
         pytest.param(
             DRAINED,
             connected("unread"),
-            ScaleDownPhase.DRAINED,
+            "DRAINED",
             set(),
             id="drained, an unread pod connects",
         ),
-        pytest.param(
-            DRAINED, ScaleDown.waiting, ScaleDownPhase.JUDGING, {"unread"}, id="drained, a wait"
-        ),
+        pytest.param(DRAINED, ScaleDown.waiting, "JUDGING", {"unread"}, id="drained, a wait"),
         pytest.param(
             DRAINED,
             lambda state: state.draining([]),
-            ScaleDownPhase.DRAINING,
+            "DRAINING",
             set(),
             id="drained, another drain begins",
         ),
     ],
 )
 def test_each_event_leads_to_the_expected_phase_and_ignored_pods(
-    before: ScaleDown, event: Event, phase: ScaleDownPhase, ignored: set[str]
+    before: ScaleDown, event: Event, phase: str, ignored: set[str]
 ) -> None:
     after = event(before)
-    assert after.phase is phase
+    assert (after.outside is not None) == (phase == "DRAINING")
     assert after.ignored_pods == ignored
-    assert after.volumes == ({"a volume"} if phase is ScaleDownPhase.DRAINED else set())
+    assert after.volumes == ({"a volume"} if phase == "DRAINED" else set())
