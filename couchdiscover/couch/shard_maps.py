@@ -122,7 +122,7 @@ class ShardMaps(Mapping[str, ShardMap]):
         moving = shard_map.moving
         moves = None if moving is None else tuple(moving.items())
         # A new field of `ShardMap` must be added to this key, unless it is stored by database.
-        flags = shard_map.conflicting, shard_map.has_duplicates
+        flags = shard_map.conflicting, shard_map.has_duplicates, shard_map.has_newer_record
         key = (*shard_map.by_range.items(), flags, moves, *shard_map.earlier.items())
         index = self._group_indexes.setdefault(key, len(self._groups))
         if index == len(self._groups):  # the layout is new

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from couchdiscover.cluster.nodes import Config, Node, Unavailability
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, NoAnswer, SetupState
-from couchdiscover.couch.reader import VOLUME_MARKER
+from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover.couch.shards import DBS, ShardFile, ShardMap
 from couchdiscover.kube.topology import Place, Volume
 from couchdiscover.net.address import Credentials

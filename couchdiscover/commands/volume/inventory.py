@@ -11,13 +11,13 @@ Three kinds of notes are annotations:
 
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import datetime, timedelta
 
 import msgspec
 from msgspec import Struct
 
 from couchdiscover.cluster.nodes import DATA_FOLDER
+from couchdiscover.couch import records
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube.objects import Pvc
 from couchdiscover.kube.statefulset import StatefulSet
@@ -168,10 +168,13 @@ class Inventory(Struct, frozen=True):
         return notes_on(self.statefulset) if self.statefulset else {}
 
     def task(self, annotation: str) -> Task | None:
-        """Returns the task in an annotation, if there is one."""
-        with suppress(msgspec.MsgspecError):  # absent, or edited by hand
-            return msgspec.json.decode(self.notes.get(annotation, ""), type=Task)
-        return None
+        """Returns the task in an annotation, or None. Raises InvalidConfig if it is newer."""
+        try:
+            stored = msgspec.json.decode(self.notes.get(annotation, ""))
+        except msgspec.DecodeError:  # absent, or edited by hand
+            return None
+        records.refuse_newer(stored, f"annotation {annotation} of StatefulSet {self.name}")
+        return records.parse(stored, Task)
 
     def is_first_start(self, pvc: Pvc) -> bool:
         """Whether no pod has become Ready on a PVC that the StatefulSet has created.

@@ -7,13 +7,15 @@ from typing import Never
 
 from msgspec.structs import replace
 
+from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.check.command import HealthPlanner
 from couchdiscover.commands.run.command import RunPlanner
 from couchdiscover.commands.run.steps import RunStep
-from couchdiscover.commands.volume.inventory import Inventory
+from couchdiscover.commands.volume.inventory import TURN, Inventory
 from couchdiscover.commands.volume.plan import Plan, others_relied_on
 from couchdiscover.couch.reader import NodeReader
+from couchdiscover.diagnose.problems import RECORDS_NEWER
 from couchdiscover.diagnose.redundancy import is_settled, judge_loss_of
 from couchdiscover.engine.loop import inspect
 from couchdiscover.engine.planner import Planner
@@ -34,7 +36,12 @@ _LOG_PREFIX = re.compile(r"^\S+ +[A-Z]+ +")
 
 
 def check_plan(session: Session, inventory: Inventory, plan: Plan) -> None:
-    """Raises Unsafe if a plan could take documents away, unless the user accepts that."""
+    """Raises Unsafe if a plan could take documents away, unless the user accepts that.
+
+    Raises InvalidConfig for a newer record on the StatefulSet, or on a node that the plan needs.
+    """
+    for annotation in inventory.notes.keys() - {TURN}:
+        inventory.task(annotation)
     if plan.needs_refilled:
         observation, _ = _observe(session, all_copies=False)
         unfinished = [pod for pod in plan.needs_refilled if not _is_refilled(observation, pod)]
@@ -60,13 +67,21 @@ def _observe(session: Session, *, all_copies: bool) -> tuple[Observation | None,
         failure = str(error)
     observation, history.observation, history.success = history.observation, None, None
     history.problems = ()
+    if observation is not None:
+        _refuse_newer_records(observation)
     return observation, failure
+
+
+def _refuse_newer_records(observation: Observation) -> None:
+    if subjects := RECORDS_NEWER.find(observation):
+        raise InvalidConfig(RECORDS_NEWER.describe(observation, subjects), RECORDS_NEWER.key)
 
 
 def _is_refilled(observation: Observation | None, pod: str) -> bool:
     if observation is None or (node := observation.node(pod)) is None:
         return False
-    return is_settled(node) and not observation.copies.incomplete.on(node.name)
+    lacking = observation.copies.files_on(node.name, CopyState.INCOMPLETE, CopyState.LOST)
+    return is_settled(node) and not lacking
 
 
 def _doubt_about_loss(session: Session, inventory: Inventory, pods: Sequence[str]) -> str:
@@ -115,6 +130,7 @@ class _DrainSearch(Planner[Never]):
         return f"Looking for drains in {statefulset}."
 
     def plan(self, observation: Observation) -> Verdict[Never]:
+        _refuse_newer_records(observation)
         if observation.unavailable:
             return Wait({pod: node.message for pod, node in observation.unavailable.items()})
         readers = [self.session.readers(observation).of_pod(n.pod) for n in observation.nodes]

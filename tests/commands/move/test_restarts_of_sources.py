@@ -12,7 +12,7 @@ from contextlib import suppress
 import pytest
 
 from couchdiscover.commands.move.phases import nodes_to_restart
-from couchdiscover.couch.answers import EARLIER_KEY, EARLIER_SECONDS
+from couchdiscover.couch.records import EARLIER_KEY, EARLIER_SECONDS
 from couchdiscover.couch.shards import has_hash
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.checks.guard import Guard

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from couchdiscover.couch.reader import SHARE_RECORD
+from couchdiscover.couch.records import SHARE_RECORD
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.checks.guard import run_and_kill
 from tests.support.running.processes import Result

@@ -252,6 +252,14 @@ def a_release_after_the_tested_ones(make: Make) -> Iterator[Sandbox]:
     run(sandbox).expect(0)
 
 
+@situation("records_newer", (0, 0, 0, 2))
+def a_marker_of_a_newer_couchdiscover(make: Make) -> Iterator[Sandbox]:
+    sandbox, path = make_cluster(make), "/_node/_local/_dbs/_local/couchdiscover"
+    put(sandbox, "couchdb-1", path, {"format": 2})
+    yield sandbox
+    ask(sandbox, "couchdb-1", path, "DELETE")
+
+
 @situation("release_rolled_back", BLOCKS)
 def a_rollback_of_one_pod(make: Make) -> Iterator[Sandbox]:
     sandbox = make_cluster(make)
