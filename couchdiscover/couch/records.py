@@ -182,6 +182,11 @@ def moves_of(stored: object) -> NewCopies | None:
     return record.moves if (record := parse(stored, Moves)) else {}
 
 
+def earlier_record(by_range: dict[str, tuple[str, ...]]) -> EarlierNodes:
+    """Returns the record for a shard map that a move edits now."""
+    return EarlierNodes(int(time.time()), by_range)
+
+
 def earlier_nodes_of(stored: object) -> Mapping[str, tuple[str, ...]]:
     """Returns ``ShardMap.earlier``, which is empty once no request can be that old any more."""
     record = parse(stored, EarlierNodes)

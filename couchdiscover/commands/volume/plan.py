@@ -545,9 +545,8 @@ def _require_whole_set(inventory: Inventory, wanted: Sequence[_Attachment]) -> N
     _refuse_reserved(v for v in rivals if v.spec.claim_ref.name in targets)
 
     def set_of(volume: PersistentVolume) -> tuple[str, str]:
-        return note_of(volume), "" if keeper_of(volume) == "restore" else _pod_for(
-            inventory, volume
-        )
+        is_of_whole_cluster = keeper_of(volume) == "restore"
+        return note_of(volume), "" if is_of_whole_cluster else _pod_for(inventory, volume)
 
     sets = {set_of(each.volume) for each in wanted if note_of(each.volume)}
     siblings = (v for v in inventory.kept.values() if v.is_retained and set_of(v) in sets)
@@ -627,10 +626,8 @@ def _guarded(inventory: Inventory, changes: Sequence[VolumeStep]) -> list[Volume
             "stops. Ask somebody who may change PersistentVolumes to rescue it."
         )
     planned = {step.volume for step in changes if isinstance(step, steps.KeepVolume) and step.note}
-    return [
-        *(step for step in _keep(inventory, pvcs, None) if step.volume not in planned),
-        *changes,
-    ]
+    rescues = (step for step in _keep(inventory, pvcs, None) if step.volume not in planned)
+    return [*rescues, *changes]
 
 
 def others_relied_on(inventory: Inventory, pods: Collection[str]) -> list[Pvc]:
