@@ -72,9 +72,9 @@ def test_a_volume_that_returns_ends_the_loss_of_its_peer(make_sandbox: Make) -> 
     sandbox.restore(SECOND, kept)
     run(sandbox).expect(0)
 
-    assert has_equal_copies(sandbox, database)
     assert "lost" not in sandbox.node(FIRST).dbs.local["couchdiscover"]
     sandbox.stop(SECOND)
+    assert ask(sandbox, FIRST, f"/{database}")["doc_count"] == 1
     assert ask(sandbox, FIRST, f"/{database}/_local/cursor")["at"] == 1
 
 
