@@ -7,7 +7,6 @@ quoted sentence fails at once.
 import pytest
 
 from tests.support.histories.limits import Limit
-from tests.support.histories.moving import ViewExcuse
 from tests.support.histories.scaling.faults import Excuse
 from tests.support.manifests.examples import ROOT
 
@@ -17,8 +16,8 @@ def test_an_excuse_is_a_documented_limit(limit: Limit) -> None:
     assert (ROOT / "docs" / "reference" / "limits.md").read_text().count(limit.value) == 1
 
 
-@pytest.mark.parametrize("excuse", [*Excuse, *ViewExcuse], ids=lambda excuse: excuse.name)
-def test_an_excuse_is_a_line_of_our_pages(excuse: Excuse | ViewExcuse) -> None:
+@pytest.mark.parametrize("excuse", Excuse, ids=lambda excuse: excuse.name)
+def test_an_excuse_is_a_line_of_our_pages(excuse: Excuse) -> None:
     pages = ["reference/limits.md", "reference/scaling-reference.md"]
     pages += ["how-to/moving-data.md", "how-to/restore.md", "how-to/shard-files.md"]
     assert any(excuse.value in (ROOT / "docs" / page).read_text() for page in pages)

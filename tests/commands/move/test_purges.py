@@ -199,9 +199,9 @@ def test_a_purge_among_the_blank_ones_makes_the_range_forget_again(make_sandbox:
 
 @pytest.mark.parametrize(
     ("before", "meanwhile", "is_reused"),
-    [(1, 0, True), (1, LIMIT // 2 - 1, True), (1, LIMIT // 2, False)],
+    [(1, 0, True), (1, 1, False)],
 )
-def test_the_next_run_reuses_a_file_unless_a_purge_could_be_forgotten(
+def test_the_next_run_reuses_a_file_unless_it_has_missed_a_purge(
     make_sandbox: Make, before: int, meanwhile: int, is_reused: bool
 ) -> None:
     sandbox = before_a_third_copy(make_sandbox, before)
@@ -215,9 +215,9 @@ def test_the_next_run_reuses_a_file_unless_a_purge_could_be_forgotten(
 
 
 @pytest.mark.parametrize(
-    ("before", "burst", "keep_coming"), [(0, 1, False), (1, LIMIT, False), (1, LIMIT, True)]
+    ("before", "burst", "keep_coming"), [(0, 1, False), (1, 1, False), (1, LIMIT, True)]
 )
-def test_the_first_purge_or_too_many_make_a_fill_begin_again(
+def test_a_purge_makes_a_fill_begin_again(
     make_sandbox: Make, before: int, burst: int, keep_coming: bool
 ) -> None:
     sandbox, bursts = before_a_third_copy(make_sandbox, before), list[str]()
@@ -283,22 +283,25 @@ def test_an_old_file_sends_no_purge_to_a_later_copy(make_sandbox: Make) -> None:
         assert {"d0", "late"} <= files_of(sandbox)[pod].live
 
 
-def test_a_clients_purge_is_not_repeated(make_sandbox: Make) -> None:
-    """The client purges a document, creates it again and updates it, while its copy is unmapped."""
-    sandbox, done = before_a_third_copy(make_sandbox), list[Request]()
+@pytest.mark.parametrize("before", [0, 1])
+def test_an_older_revision_of_a_purged_document_does_not_return(
+    make_sandbox: Make, before: int
+) -> None:
+    """The purge names a revision that the new copy has never had, so it removes nothing there."""
+    sandbox, done = before_a_third_copy(make_sandbox, before), list[Request]()
 
     def create_again(pod: str, request: Request) -> None:
         if not done and is_copying_values(pod, request):
             done.append(request)
+            put(sandbox, FIRST, "/orders/d5", ask(sandbox, FIRST, "/orders/d5"))
             purge(sandbox, "d5")
-            revision = ask(sandbox, FIRST, "/orders/d5", "PUT", {"again": True})["rev"]
-            put(sandbox, FIRST, "/orders/d5", {"_rev": revision})
+            put(sandbox, FIRST, "/orders/d5", {"again": True})
 
     intercept(sandbox, create_again)
     run(sandbox, "rebalance").expect(0)
-    assert done
+    replicate(sandbox)
     for file in files_of(sandbox).values():
-        assert [each.doc_id for each in file.purges if each.revisions] == ["d5"]
+        assert [leaf.body for leaf in file.docs["d5"].leaves] == [{"again": True}]
 
 
 def test_a_fill_that_keeps_failing_times_out(make_sandbox: Make) -> None:

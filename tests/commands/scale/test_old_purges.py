@@ -190,8 +190,10 @@ def test_a_late_write_does_not_make_an_old_file_repeat_its_purges(real_sandbox: 
     ask(sandbox, new, f"{path}/_compact", "POST", {})
     wait_until(lambda: not ask(sandbox, new, path)["compact_running"])
     put(sandbox, old, f"{path}/late", {})
-    wait_until(lambda: send_request(sandbox, new, f"{path}/late").ok)
-    assert count_documents(sandbox) == [KEPT + len(RETURNING) + 1]
+    sandbox.network.sleep(15)  # it replicates after 5 s, unless 3.3 misses the forgotten purges
+    is_replicated = send_request(sandbox, new, f"{path}/late").ok
+    assert is_replicated or ask(sandbox, new, "/")["version"].startswith("3.3")
+    assert count_documents(sandbox) == [KEPT + len(RETURNING) + is_replicated]
 
 
 def with_many_purges(sandbox: Sandbox, databases: Iterable[str]) -> Sandbox:

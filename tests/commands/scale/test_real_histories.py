@@ -93,10 +93,12 @@ def test_a_run_with_purges_is_killed_around_the_edit_of_the_shard_map(
     with history.busy():
         for kill in ("die_while_forgetting", "die_when_filled"):
             assert history.start(*words, patches=kill).wait(600).code == KILLED
+        history.sandbox.network.sleep(10)  # the new copy replicates back 5 s after a change
+        history.clients.purge_newer_revisions()
         history.disturb()
         for kill in ("die_before_the_edit", "die_after_the_edit"):
             assert history.start(*words, patches=kill).wait(600).code == KILLED
-            history.clients.purge(5)
+        history.clients.purge(5)
         history.start(*words).wait(900).expect(0)
     assert_sound(history)
 

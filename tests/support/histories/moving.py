@@ -72,6 +72,8 @@ class Clients:
         self.busy = set[str]()
         """The documents with more updates than ``_revs_limit``, which views may lack."""
         self.faults: list[str] = []
+        self.purges_often = True
+        """Whether the everyday changes include purges, which keep a move from ending."""
         self._since = "0"
         self._numbers = itertools.count()
         self._live, self._purged = set[str](), set[str]()
@@ -118,6 +120,18 @@ class Clients:
         for remainder, fields in enumerate([{}, {"again": True}]):
             chosen = (name for name in names if int(name.partition("-")[2]) % 3 == remainder)
             self.write([*chosen], **fields)
+
+    def purge_newer_revisions(self) -> None:
+        """Changes documents, purges the result, and creates them again as they were at first."""
+        with self._writing:
+            for fields in ({"changed": True}, {"_deleted": True}):
+                names = [name for name in self.live("purged") if name not in self._purged][:5]
+                self._purged.update(names)
+                self.write(names, **fields)
+                if self._purge({name: [self.revisions[name]] for name in names}):
+                    self.revisions |= dict.fromkeys(names)
+                    self._live.difference_update(names)
+                    self.write(names)
 
     def add_conflicts(self, names: list[str]) -> None:
         documents = [{"_id": name, "_rev": CONFLICT} for name in names]
@@ -180,9 +194,9 @@ class Clients:
             self.write([*self.new_names("new", 1), *self.live("hot")[:1]])
             if random.random() < 0.2:
                 self.write(self.live("new")[:1], _deleted=True)
-            if random.random() < 0.1:
+            if self.purges_often and random.random() < 0.1:
                 self.create_again(self.purge(1))
-            if random.random() < 0.03:
+            if self.purges_often and random.random() < 0.03:
                 self.purge_conflicts(1)
 
     def _send(self, path: str, body: object = None) -> Any:
@@ -229,19 +243,24 @@ class History:
 
     def start(self, *words: str, patches: str = "") -> Running:
         """Starts a command. During each seed, much changes, and all copies are compacted."""
+        self.clients.purges_often &= "die_" not in patches  # the run must get that far
         self.sandbox.api.exec.clear()
         self.sandbox.api.exec.at(BEFORE_SHARD_FILE, STDIN, lambda _: self.disturb(), times=100)
         return start(self.sandbox, *words, TEST_PATCHES=f"{self._patches} {patches}")
 
     def move(self, *words: str) -> Result:
         """Runs a command. With ``--copy-files``, it must seed exactly if no client purges."""
-        ended = self.start(*words).wait(900).expect(0)
+        self.clients.purges_often = True
+        ended = self.start(*words).wait(900)
+        if self._has_purges and "Pause the purges" in ended.err:
+            self.clients.purges_often = False
+            ended = self.start(*words).wait(900)
+        ended.expect(0)
         if "--copy-files" in words:
             refusals = [line for line in ended.err.splitlines() if "Cannot copy" in line]
             assert all("has had purges" in line for line in refusals)
             assert refusals or not self._has_purges, ended.err  # our own purge can cause one, too
             assert ("Copied the files of " in ended.err) is not self._has_purges, ended.err
-        assert "forget their old purges" in ended.err or not self._has_purges, ended.err
         assert "Restarted CouchDB" in ended.err or words[0] != "drain", ended.err
         return ended
 

@@ -54,7 +54,6 @@ class Excuse(Enum):
     documentation."""
 
     PURGE_DURING_MOVE = "avoid purges during a move"
-    PURGE_BETWEEN_RUNS = "deleted and then purged between a killed run and the next"
     WORN_WHILE_AWAY = "is then deleted, all while one pod is down"
     WORN_IN_A_FILL = "more often than `_revs_limit`"
     READY_BEFORE_JOIN = "Keep clients away until the pod has joined"
