@@ -37,8 +37,8 @@ reuseClaims: false
 # Pods that a scale-down may remove without checking what they store, for example because they will never start again.
 # Documents that only these pods store are left behind. This has no effect on a member that is still connected.
 removeUnread: []
-# Set this to `existing` after the first installation. couchdiscover then never forms a new cluster, so that the loss of
-# all volumes causes an error instead of an empty cluster that looks healthy.
+# With `existing`, couchdiscover never forms a new cluster. The chart couchdb-cluster changes to that by itself once its
+# cluster exists.
 clusterState: auto
 # A hook gives up after this time without progress. Helm's own --timeout limits how long Helm waits for the hook.
 timeout: 5m

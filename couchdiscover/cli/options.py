@@ -281,7 +281,7 @@ TOLERANCE = option(
 )
 START_ALONE = option(
     "start_alone",
-    "Let an empty pod become Ready although unavailable pods could hold a cluster's data",
+    "Let empty pods start a cluster, although unavailable pods or lost volumes could have had one",
     panel=RISKS,
 )
 WAIT_FOR_COPIES = option(

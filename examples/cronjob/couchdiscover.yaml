@@ -25,6 +25,9 @@ rules:
     resources: [services] # to report a missing or wrong Service
     resourceNames: [couchdb]
     verbs: [get]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims] # to fail while they are being deleted
+    verbs: [list]
   # couchdiscover does not read Secrets, because the Job's `env` has the credentials. If you remove
   # `env`, couchdiscover takes them from CouchDB's container, and needs this permission:
   # - apiGroups: [""]

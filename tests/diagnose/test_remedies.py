@@ -46,7 +46,7 @@ pytestmark = pytest.mark.slow
 PAGE = "docs/reference/problems.md"
 SCALING = ROOT / "docs/how-to/moving-data.md"
 CREATE_DATABASE = "database=DATABASE"
-REPLICATE = 'curl -fsS "$TO/_replicate"'
+REPLICATE = 'curl_at "$TO/_replicate"'
 SELECT_CLUSTER = "kubectl config"
 DELETE_MEMBER = "pod=POD member="
 LIST_REVISIONS = "pod=POD map="

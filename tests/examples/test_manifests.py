@@ -111,7 +111,8 @@ def test_the_image_is_set_in_one_place() -> None:
 @pytest.mark.parametrize("folder", STATEFULSETS)
 def test_erlangs_memory_does_not_depend_on_the_container_runtime(folder: str) -> None:
     couchdb = container(find(folder, "StatefulSet")["spec"]["template"], "couchdb")
-    assert {"name": "ERL_FLAGS", "value": "+Q 65536"} in couchdb["env"]
+    (flags,) = (each["value"] for each in couchdb["env"] if each["name"] == "ERL_FLAGS")
+    assert "+Q 65536" in flags
 
 
 @pytest.mark.parametrize("folder", ["job", "restore"])

@@ -23,7 +23,6 @@ from tests.support.pages.shell import Shell
 SOURCES = ["README.md", "docs/**/*.md", "examples/**/*.*", "charts/*/README.md"]
 SOURCES += ["charts/*/templates/NOTES.txt", "charts/*/templates/_notes.tpl"]
 FILES = sorted(path for pattern in SOURCES for path in ROOT.glob(pattern))
-NOT_YET_CHANGED = ROOT / "docs/reference/problems.md"
 
 STRING = r"""(?:'[^']*'|"(?:\\.|[^"\\])*")"""
 SAFE = re.compile(
@@ -73,7 +72,6 @@ def test_no_command_has_a_secret_in_its_arguments() -> None:
     found = [
         f"{path.relative_to(ROOT)}: {secret}"
         for path in FILES
-        if path != NOT_YET_CHANGED
         for commands in commands_of(path)
         for secret in exposed_secrets(commands)
     ]

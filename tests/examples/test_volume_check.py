@@ -182,3 +182,51 @@ def test_the_example_starts_closed_unless_the_user_has_saved_a_mode(
     variables = {"PATH": os.defpath, "POD": "a", "POD_IN_LABEL": "a", "LOCAL_D": str(volume)}
     subprocess.run(command, env=variables, check=True)
     assert (volume / OUR_FILE).read_bytes() == (b"" if saved else START_CLOSED)
+
+
+def first_script(source: str) -> str:
+    objects = (
+        render(CLUSTER_CHART).values()
+        if source == "chart"
+        else yaml.safe_load_all((EXAMPLES / source / "couchdb.yaml").read_text())
+    )
+    (statefulset,) = (obj for obj in objects if obj["kind"] == "StatefulSet")
+    return str(statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"][-1])
+
+
+def prepare(source: str, folder: Path, release: str = "3.5.2", place: str = "prod") -> str:
+    """Runs a pod's first container on the volume ``folder/data``, and returns its errors."""
+    for path in ("data", "local.d", "image/etc/local.d", f"image/lib/couch-{release}"):
+        (folder / path).mkdir(parents=True, exist_ok=True)
+    (folder / "hosts").write_text(f"10.0.0.1 db-0.nodes.{place}.svc.cluster.local db-0\n")
+    script = first_script(source).replace("/opt/couchdb/", f"{folder}/image/")
+    script = script.replace(" /data/", f" {folder}/data/").replace("/etc/hosts", f"{folder}/hosts")
+    variables = dict.fromkeys(("VOLUME", "DATA"), f"{folder}/data")
+    variables |= {"PATH": os.defpath, "POD": "db-0", "POD_IN_LABEL": "db-0"}
+    variables |= {"LOCAL_D": f"{folder}/local.d"}
+    ended = subprocess.run(["sh", "-c", script], env=variables, capture_output=True, check=False)
+    assert bool(ended.returncode) is bool(ended.stderr)
+    return ended.stderr.decode()
+
+
+@pytest.mark.parametrize("source", ["chart", "initcontainer", "poststart", "statefulset"])
+@pytest.mark.parametrize(
+    ("release", "has_marker", "refuses"),
+    [("3.3.3", True, True), ("3.3.3", False, False), ("3.4.3", True, False)],
+)
+def test_a_release_that_would_empty_the_files_does_not_start(
+    tmp_path: Path, source: str, release: str, has_marker: bool, refuses: bool
+) -> None:
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / ("couchdiscover-xxhash.couch" if has_marker else MAPS)).touch()
+    assert ("would empty the files" in prepare(source, tmp_path, release)) is refuses
+
+
+def test_a_volume_keeps_its_node_away_from_each_other_place(tmp_path: Path) -> None:
+    def blocked_in(place: str) -> set[str]:
+        assert prepare("chart", tmp_path, place=place) == ""
+        return set(re.findall(r'"db-7\.nodes\.(\w+)', (tmp_path / "local.d/inetrc").read_text()))
+
+    assert [*map(blocked_in, ("prod", "prod", "copy", "third", "prod"))] == [
+        *(set(), set(), {"prod"}, {"prod", "copy"}, {"copy", "third"})
+    ]

@@ -27,6 +27,12 @@ for path in "$folder" "$folder/_dbs.couch" "$folder/shards"; do
       "Run chown -R $(id -u):$(id -g) on its folder, or set podSecurityContext."
 done
 
+# `run` creates this file on each node that writes xxHash checksums. CouchDB 3.3 takes such files for damaged ones.
+if [ -e "$folder/couchdiscover-xxhash.couch" ] && ls -d /opt/couchdb/lib/couch-3.[0-3].* >/dev/null 2>&1; then
+  refuse "CouchDB 3.3 would empty the files that a newer release has written to this volume." \
+    "Change back to the newer image, and then delete this pod."
+fi
+
 # On a full disk, CouchDB can still serve the files that it has, and `volume replace` may need to read them. So we only
 # refuse a volume without data, on which CouchDB would crash.
 export LC_ALL=C

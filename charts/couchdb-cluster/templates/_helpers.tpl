@@ -124,7 +124,8 @@ the variables.
 The environment variables that couchdiscover needs both in CouchDB's pods and in the Jobs.
 
 COUCHDB_FORMER_USER and COUCHDB_FORMER_PASSWORD are the previous credentials, which are only needed during a password
-rotation. They are therefore optional keys of the Secret that holds the current password.
+rotation. They are therefore optional keys of the Secret that holds the current password. configmap.yaml explains the
+cluster's state.
 */}}
 {{- define "couchdb-cluster.couchdiscoverEnv" -}}
 {{- $secret := (include "couchdb-cluster.secretKeys" . | fromJson).COUCHDB_PASSWORD.name }}
@@ -132,7 +133,19 @@ rotation. They are therefore optional keys of the Secret that holds the current 
 {{- range list "COUCHDB_FORMER_USER" "COUCHDB_FORMER_PASSWORD" }}
 {{- $env = append $env (dict "name" . "valueFrom" (dict "secretKeyRef" (dict "name" $secret "key" . "optional" true))) }}
 {{- end }}
+{{- $state := printf "%s-state" (include "couchdb-cluster.name" .) }}
+{{- $env = append $env (dict "name" "COUCHDISCOVER_STATE_CONFIG_MAP" "value" $state) }}
+{{- if not (contains `"name":"COUCHDISCOVER_CLUSTER_STATE"` (toJson .Values.couchdiscover.env)) }}
+{{- $source := dict "configMapKeyRef" (dict "name" $state "key" "cluster-state" "optional" true) }}
+{{- $env = append $env (dict "name" "COUCHDISCOVER_CLUSTER_STATE" "valueFrom" $source) }}
+{{- end }}
 {{- concat $env (.Values.couchdiscover.env | default list) | toYaml }}
+{{- end }}
+
+{{/* A checksum of the StatefulSet's pod template, by which the drain hook knows whether an upgrade restarts the pods. */}}
+{{- define "couchdb-cluster.podChecksum" -}}
+{{- $context := set (omit . "IsForChecksum") "IsForChecksum" true }}
+{{- (include (print .Template.BasePath "/statefulset.yaml") $context | fromYaml).spec.template | toJson | sha256sum }}
 {{- end }}
 
 {{/*
@@ -155,6 +168,7 @@ Secret, have to be computed from ours. So we merge them in here, and include the
 {{- $values := mergeOverwrite (deepCopy .Values.couchdiscover) (dict
   "statefulset" $name
   "service" (printf "%s-nodes" $name)
+  "stateConfigMap" (printf "%s-state" $name)
   "secret" $sources.COUCHDB_PASSWORD.name
   "passwordKey" $sources.COUCHDB_PASSWORD.key
   "otherSecrets" (without $secrets $sources.COUCHDB_PASSWORD.name | uniq)

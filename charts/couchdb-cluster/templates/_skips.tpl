@@ -92,6 +92,11 @@ to do. So we leave `config` out of the pods' checksum, except for the settings t
     {{- $isSettled = and $isSettled (eq (int .) (int $values.replicas)) }}
   {{- end }}
 
+  {{- /* The drain hook refuses an upgrade while a PVC is being deleted. */}}
+  {{- range $pvcs.items }}
+    {{- $isSettled = and $isSettled (not .metadata.deletionTimestamp) }}
+  {{- end }}
+
   {{- $keepsImage := false }}
   {{- range $live.spec.template.spec.initContainers }}
     {{- $keepsImage = or $keepsImage (and (eq .name "couchdb") (eq .image $values.image)) }}

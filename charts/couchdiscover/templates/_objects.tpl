@@ -23,8 +23,8 @@ those two must not be able to run commands in CouchDB's pods.
 {{- $name := include "couchdiscover.name" . }}
 {{- $args := list "scale" "--phase=after"
   (ternary "--rebalance" "--no-rebalance" (default false .Values.rebalance))
-  (printf "--cluster-state=%s" .Values.clusterState)
 }}
+{{- $args = concat $args (include "couchdiscover.stateArgs" . | fromJsonArray) }}
 {{- $events := include "couchdiscover.events" (list . "join" "post") }}
 {{- $account := $name }}
 {{- if .Values.copyFiles }}
@@ -57,7 +57,7 @@ It has no ttlSecondsAfterFinished, because the next upgrade or sync would create
 */}}
 {{- define "couchdiscover.job" -}}
 {{- $name := include "couchdiscover.name" . }}
-{{- $args := list "run" (printf "--cluster-state=%s" .Values.clusterState) }}
+{{- $args := prepend (include "couchdiscover.stateArgs" . | fromJsonArray) "run" }}
 {{- $pod := include "couchdiscover.pod" (dict "chart" . "account" $name "args" $args "restartPolicy" "OnFailure") -}}
 apiVersion: batch/v1
 kind: Job

@@ -19,7 +19,7 @@ def test_the_pods_of_another_kubernetes_cluster_are_ignored(make_sandbox: Make) 
         endpoint["addresses"] = [f"127.9.9.{number}"]
     sandbox.api.put(part)
     ended = run(sandbox)
-    ended.expect(0, step_kinds=["add_node", "add_node", "finish_cluster"])
+    ended.expect(0, step_kinds=["add_node", "add_node", "finish_cluster", *["sync_settings"] * 2])
     assert "127.9.9." not in ended.err
 
 

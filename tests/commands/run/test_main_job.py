@@ -33,6 +33,7 @@ def test_new_nodes_are_joined_and_replicate_documents(real_sandbox: Make) -> Non
     ended = run(sandbox)
     ended.expect(0)
     steps = ["add_node couchdb-1", "add_node couchdb-2", "finish_cluster couchdb-0"]
+    steps += ["sync_settings couchdb-1", "sync_settings couchdb-2"]
     assert ended.steps_except_syncs == steps
     create_documents(sandbox, "couchdb-2", "orders")
     wait_until(lambda: has_equal_copies(sandbox, "orders"), clock=sandbox.network)

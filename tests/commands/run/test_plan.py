@@ -386,7 +386,7 @@ def test_which_members_get_a_zone(nodes: list[Node], size: int, pods: list[str])
 @pytest.mark.parametrize(
     ("second", "secret_intended", "copies_settings"),
     [
-        pytest.param(node(1, 0), True, True, id="new nodes with one configured secret"),
+        pytest.param(node(1, 0), True, False, id="new nodes with one configured secret"),
         pytest.param(node(1, 0, fingerprints={SECRET: "t"}), False, True, id="generated secrets"),
         pytest.param(
             node(1, 0, fingerprints={SECRET: "t"}), True, False, id="a new configured secret"

@@ -42,7 +42,7 @@ def settled(sandbox: Sandbox) -> None:
     ("nodes", "options", "steps"),
     [
         (1, {}, ["finish_cluster"]),
-        (3, {}, ["add_node", "add_node", "finish_cluster"]),
+        (3, {}, ["add_node", "add_node", "finish_cluster", "sync_settings", "sync_settings"]),
         (3, {"secret": False}, ["add_node", "add_node", "finish_cluster", "set_session_secret"]),
     ],
 )
@@ -66,7 +66,7 @@ def test_requests_grow_linearly_with_the_nodes(make_sandbox: Make, nodes: int) -
     """The simulated nodes learn of new members at once, so that no request is spent on waiting."""
     sandbox = make_sandbox(nodes, pace=0.0)
     copies = 2 * 12  # of the system databases: their counts, and their permissions
-    assert len(run(sandbox).requests) <= 29 * nodes + 12 + copies
+    assert len(run(sandbox).requests) <= 42 * nodes + 12 + copies
     assert len(run(sandbox).requests) <= 12 * nodes + 8 + copies
 
 

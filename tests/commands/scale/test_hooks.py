@@ -13,6 +13,7 @@ from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, intercept
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import assert_data_on, put_claim, with_data
+from tests.support.setups.storage import Storage
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
 
@@ -282,7 +283,68 @@ def test_an_upgrade_while_a_pod_is_down_gets_a_warning(make_sandbox: Make) -> No
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-0")
     ended = run(sandbox, "scale", "--phase=before", "--replicas=3").expect(0)
-    assert "Only 2 of 3 pods are Ready" in str(ended.json["warnings"])
+    assert "a rollout would stop another one: couchdb-0" in str(ended.json["warnings"])
+
+
+def edit_statefulset(sandbox: Sandbox, part: str, key: str, value: object) -> None:
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    assert statefulset
+    statefulset[part][key] = value
+    sandbox.api.put(statefulset)
+
+
+@pytest.mark.parametrize(
+    ("down", "template", "strategy", "code"),
+    [
+        ([0], "new", "RollingUpdate", 6),
+        ([1], "new", "RollingUpdate", 6),
+        ([0], "present", "RollingUpdate", 0),
+        ([0], "new", "OnDelete", 0),
+        ([2], "new", "RollingUpdate", 0),
+        ([1, 2], "new", "RollingUpdate", 0),
+        ([0, 1, 2], "new", "RollingUpdate", 0),
+    ],
+)
+def test_a_rollout_is_refused_if_it_would_stop_a_pod_while_another_is_down(
+    make_sandbox: Make, down: list[int], template: str, strategy: str, code: int
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    for ordinal in down:
+        sandbox.stop(f"couchdb-{ordinal}")
+    edit_statefulset(sandbox, "metadata", "annotations", {"couchdiscover/pod-template": "present"})
+    edit_statefulset(sandbox, "spec", "podManagementPolicy", "Parallel")
+    edit_statefulset(sandbox, "spec", "updateStrategy", {"type": strategy})
+    run(sandbox, *BEFORE, "--replicas=3", COUCHDISCOVER_POD_TEMPLATE=template).expect(code)
+
+
+def test_a_rollout_waits_for_a_pod_that_comes_back(make_sandbox: Make) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    edit_statefulset(sandbox, "spec", "podManagementPolicy", "Parallel")
+    sandbox.stop("couchdb-0")
+    back_at = sandbox.network.now() + 30
+
+    def start_later(_pod: str, _request: object) -> None:
+        if sandbox.network.now() > back_at and not sandbox.node("couchdb-0").running:
+            sandbox.start("couchdb-0")
+
+    intercept(sandbox, start_later)
+    ended = run(sandbox, *BEFORE, "--replicas=3", COUCHDISCOVER_POD_TEMPLATE="new").expect(0)
+    assert "a rollout would stop another one" in ended.err
+
+
+@pytest.mark.parametrize(
+    ("words", "code"), [((*BEFORE, "--replicas=3"), 6), (("run",), 3), (("check",), 3)]
+)
+def test_no_command_passes_while_a_pvc_is_being_deleted(
+    make_sandbox: Make, words: tuple[str, ...], code: int
+) -> None:
+    sandbox = form_cluster(make_sandbox(3))
+    Storage(sandbox)
+    pvc = sandbox.api.get("PersistentVolumeClaim", "default", "data-couchdb-1")
+    assert pvc
+    pvc["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z"
+    sandbox.api.put(pvc)
+    run(sandbox, *words).expect(code, "#rescue-deleted-pvcs", reason="pvc_deleted")
 
 
 def test_a_member_that_has_just_been_removed_is_no_problem(make_sandbox: Make) -> None:
