@@ -89,6 +89,8 @@ def option(
         kind, default = list[str] | None, None
     elif "parser" in details:  # typer would also run the default through the parser
         default = None
+        is_duration = details["parser"] in (parsers.duration, parsers.positive_duration)
+        details.setdefault("metavar", "DURATION" if is_duration else "NAME")
     flags = flags or (f"--{name.replace('_', '-')}",)
     details = {"envvar": variable_of(flags[0]), "case_sensitive": False, **details}
     info = typer.Option(*flags, help=text, rich_help_panel=panel, **details)
@@ -115,7 +117,6 @@ COMMON = (
         "--statefulset",
         "-s",
         parser=parsers.statefulset,
-        metavar="NAME",
         show_default="this pod's StatefulSet",
     ),
     option(
@@ -124,7 +125,6 @@ COMMON = (
         "--namespace",
         "-n",
         parser=parsers.name,
-        metavar="NAME",
         show_default="this pod's or the kubeconfig's namespace",
     ),
     option("result_format", "Format of the result on stdout", "--output", "-o"),
@@ -132,7 +132,6 @@ COMMON = (
         "container",
         "Container that runs CouchDB",
         parser=parsers.name,
-        metavar="NAME",
         show_default="couchdb, or the only one with a CouchDB image",
         panel=KUBERNETES,
     ),
@@ -159,7 +158,7 @@ COMMON = (
         "Kubeconfig files, separated by colons",
         envvar="KUBECONFIG",
         metavar="FILE",
-        show_default="this pod's service account, then ~/.kube/config",
+        show_default="~/.kube/config, then this pod's service account",
         panel=KUBERNETES,
     ),
     option(
@@ -198,7 +197,6 @@ COMMON = (
         "request_timeout",
         "How long a single request may take",
         parser=parsers.positive_duration,
-        metavar="DURATION",
         show_default="5s",
         panel=CONNECTION,
     ),
@@ -225,7 +223,6 @@ TIMEOUT = option(
     "timeout",
     "Give up after this long without progress",
     parser=parsers.duration,
-    metavar="DURATION",
     show_default="5m",
 )
 DRY_RUN = option("dry_run", "Print the planned steps and change nothing", envvar=None)
@@ -401,14 +398,12 @@ INDEX_TEMPLATE = option(
     "If the StatefulSet has several volumeClaimTemplates: the one with the view indexes, whose "
     "PVCs are replaced too, or `none`",
     parser=parsers.name,
-    metavar="NAME",
     panel=KUBERNETES,
 )
 STORAGE_CLASS = option(
     "storage_class",
     "StorageClass of the new PVCs",
     parser=parsers.name,
-    metavar="NAME",
     show_default="that of the StatefulSet's template, otherwise the default class",
     panel=KUBERNETES,
 )

@@ -6,6 +6,7 @@ use instead.
 
 import re
 import ssl
+import threading
 from collections.abc import Sequence
 
 import typer
@@ -13,8 +14,9 @@ import typer
 from couchdiscover.kube.names import is_subdomain, parse_pod_name
 from couchdiscover.settings import DEFAULT_DATABASES, parse_number
 
-_DURATION = re.compile(r"([0-9]{1,6}(?:\.[0-9]+)?)(ms|s|m|h)?")
-_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+_NUMBER = r"[0-9]{1,9}(?:\.[0-9]*)?|\.[0-9]+"
+_UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+_PART = re.compile(rf"({_NUMBER})({'|'.join(_UNITS)})")
 _DATABASE = re.compile(r"_global_changes|[a-z][a-z0-9_$()+/-]{0,237}")
 _STATEFULSET_KIND = re.compile(r"(sts|statefulsets?)((\.v1)?\.apps)?", re.IGNORECASE)
 
@@ -24,11 +26,16 @@ def _invalid(text: str, advice: str) -> typer.BadParameter:
 
 
 def duration(text: str) -> float:
-    """Converts a duration such as ``90``, ``90s``, ``5m`` or ``1h`` to seconds."""
-    match = _DURATION.fullmatch(text.strip())
-    if match is None:
-        raise _invalid(text, "Use a duration such as 90s, 5m or 1h.")
-    return float(match[1]) * _UNITS[match[2] or "s"]
+    """Converts a duration such as ``90``, ``5m0s`` or ``1h30m`` to seconds.
+
+    The forms are those of Go, which kubectl and Helm accept, and a bare number of seconds.
+    """
+    spelled = text.strip() + ("s" if re.fullmatch(_NUMBER, text.strip()) else "")
+    seconds = sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(spelled))
+    is_too_long = seconds > threading.TIMEOUT_MAX / 10  # we wait for multiples of some durations
+    if is_too_long or not re.fullmatch(rf"\+?(?:{_PART.pattern})+", spelled):
+        raise _invalid(text, "Use a duration such as 90s, 5m or 1h30m.")
+    return seconds
 
 
 def positive_duration(text: str) -> float:

@@ -1,10 +1,8 @@
 """Finds the Kubernetes API server and our credentials for it, in a service account or a kubeconfig.
 
-pykube, the library with which ``client.py`` queries the API, can read both. Here it reads the
-service account's files, and loads the certificates and keys that a kubeconfig refers to. We do the
-rest by hand, because pykube differs from kubectl in ways that matter. For example, it cannot merge
-several kubeconfig files, ignores ``tokenFile``, and leaves a client's private key in a file that
-all users can read. ``tests/kube/test_pykube.py`` demonstrates pykube's behaviour.
+pykube, the library with which ``client.py`` queries the API, can read both, but differs from
+kubectl in ways that matter. For example, it ignores ``tokenFile``, and leaves a client's private
+key in a file that all users can read. ``tests/kube/test_pykube.py`` demonstrates its behaviour.
 
 An ``Access`` is a snapshot, so its token can expire during a long run. The client therefore calls
 ``read_access`` again after each 401, which re-reads the files or reruns the credential plugin.
@@ -14,21 +12,21 @@ The base class ``Confidential`` hides a record's fields from ``repr``, and so fr
 
 import os
 import ssl
-from collections.abc import Sequence
+from base64 import b64encode
+from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import Literal
 
 import msgspec
-import pykube
-import yaml
 from msgspec import Struct
-from pykube.config import BytesOrFile
 
-from couchdiscover.errors import CouchdiscoverError, InvalidConfig
-from couchdiscover.kube.objects import Json, without_nulls
+from couchdiscover.errors import InvalidConfig
+from couchdiscover.kube.kubeconfig import Kubeconfig
+from couchdiscover.kube.objects import Json
 from couchdiscover.kube.plugin import ApiCredentials, Plugin
 from couchdiscover.kube.proxy import find_proxy
+from couchdiscover.net.address import Address
 from couchdiscover.net.http import Proxy, lenient_context, load_authorities
 from couchdiscover.output.redaction import Confidential
 from couchdiscover.settings import Settings
@@ -38,9 +36,6 @@ DEFAULT_FILE = "~/.kube/config"
 RAM_DIR = "/dev/shm"  # noqa: S108 - we create only a private file there
 """Where Linux keeps files in memory, so that a private key never reaches a disk."""
 
-_YAML = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-"""PyYAML's C parser, if available. The parser that pykube uses takes ten times as long."""
-
 
 class Access(Confidential, Struct, frozen=True):
     """Everything that is needed to send a request to the API server."""
@@ -48,9 +43,9 @@ class Access(Confidential, Struct, frozen=True):
     server: str
     """The server's URL."""
     namespace: str | None
-    """The namespace of the service account or of the kubeconfig's context, if it has one."""
-    token: str
-    """The bearer token, or "" if there is none, for example with a client certificate."""
+    """The namespace of the kubeconfig's context, or else that of our pod, if there is one."""
+    authorization: str
+    """The header with the token or the password, or "", for example with a client certificate."""
     tls: ssl.SSLContext
     """The trusted CAs, and the client certificate if there is one."""
     tls_name: str = ""
@@ -61,7 +56,7 @@ class Access(Confidential, Struct, frozen=True):
 
 
 class _Context(Struct):
-    cluster: str
+    cluster: str = ""
     user: str = ""
     namespace: str | None = None
 
@@ -83,6 +78,8 @@ class _User(Confidential, Struct, forbid_unknown_fields=True, rename="kebab"):
 
     token: str = ""
     token_file: str = msgspec.field(default="", name="tokenFile")
+    username: str = ""
+    password: str = ""
     client_certificate_data: bytes = b""
     client_key_data: bytes = b""
     exec: Plugin | None = None
@@ -90,154 +87,107 @@ class _User(Confidential, Struct, forbid_unknown_fields=True, rename="kebab"):
 
 
 def read_access(settings: Settings) -> Access:
-    """Returns access through the service account inside a pod, and through a kubeconfig elsewhere.
+    """Returns access to the cluster that kubectl would choose.
 
-    If the user has chosen a kubeconfig or a context, that is used even inside a pod. Raises
-    InvalidConfig if the configuration is unusable, and Denied if a credential plugin fails.
+    That is the cluster of the kubeconfig's context, even inside a pod, because a CI runner in one
+    cluster often deploys to another. A pod uses its service account only if no kubeconfig selects a
+    cluster. Raises InvalidConfig if the configuration is unusable, and Denied if a plugin fails.
     """
-    is_chosen = settings.kubeconfig or settings.context
-    if "KUBERNETES_SERVICE_HOST" in settings.environment and not is_chosen:
-        return _read_service_account(settings)
     path_list = settings.kubeconfig or DEFAULT_FILE
-    paths = [path for name in path_list.split(":") if (path := Path(name).expanduser()).is_file()]
-    if not paths:
-        raise InvalidConfig(
-            f"No kubeconfig at {path_list}. Outside a pod, set --kubeconfig or KUBECONFIG."
-        )
+    is_in_pod = "KUBERNETES_SERVICE_HOST" in settings.environment
+    is_option = settings.kubeconfig not in (None, settings.environment.get("KUBECONFIG"))
     try:
-        return _read_kubeconfig(paths, settings)
-    except CouchdiscoverError:
-        raise
-    except Exception as error:  # noqa: BLE001 - the file may be wrong in any way
-        # The texts of these two errors contain no secret. Other texts may contain one.
-        is_safe = isinstance(error, msgspec.ValidationError | pykube.PyKubeError)
+        files = Kubeconfig(path_list)
+        if not files.files and (is_option or settings.context or not is_in_pod):
+            raise InvalidConfig(f"No kubeconfig at {path_list}. Set --kubeconfig or KUBECONFIG.")
+        name = settings.context or files.current_context
+        values, _ = files.entry("context", name)
+        context = msgspec.convert(values, _Context)
+        if context.cluster:
+            return _read_context(files, name, context, settings)
+        if is_in_pod and (values or not name):
+            return read_service_account(settings, context.namespace)
+    except (OSError, ValueError, msgspec.ValidationError) as error:  # their texts contain no secret
+        advice = "Correct the file"
+        if "unknown field" in str(error):  # of `_User`
+            advice = "Use a token, a password, a client certificate or a credential plugin (exec)"
         raise InvalidConfig(
-            f"Cannot use kubeconfig {path_list}: {error if is_safe else type(error).__name__}. Use "
-            "a context with a token, a client certificate or a credential plugin (exec)."
+            f"Cannot use kubeconfig {path_list}: {_cause(error)}. {advice}."
         ) from None
+    lack = f"context {name!r} with a cluster" if name else "current context"
+    raise InvalidConfig(
+        f"Kubeconfig {path_list} has no {lack}. Set --context, or run `kubectl config use-context`."
+    )
 
 
-def _read_service_account(settings: Settings) -> Access:
-    """Returns access through the pod's service account.
+def _cause(error: Exception) -> str:
+    if isinstance(error, ssl.SSLError):
+        return "a certificate or key is not in PEM format, is encrypted, or lacks its counterpart"
+    return f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else str(error)
+
+
+def read_service_account(settings: Settings, namespace: str | None = None) -> Access:
+    """Returns access through the pod's service account. Raises InvalidConfig.
 
     This never uses a proxy, because a proxy variable that is injected into all pods must not cut us
     off from the API server.
     """
+    environment, ca_file = settings.environment, SERVICE_ACCOUNT / "ca.crt"
     try:
-        config = pykube.KubeConfig.from_service_account(SERVICE_ACCOUNT)
-        # Without the cluster's CA file, fall back to the CA bundle from the environment. pykube
-        # would fail on the missing file once we use `config.cluster`, so we first remove the path
-        # from its raw document.
-        if settings.ca_bundle and not (SERVICE_ACCOUNT / "ca.crt").exists():
-            del config.doc["clusters"][0]["cluster"]["certificate-authority"]
-        cluster = msgspec.convert(_with_contents(config.cluster), _Cluster)
-        tls = _tls_context(cluster, settings)
-    except (OSError, ValueError, KeyError, pykube.PyKubeError) as error:
+        token = (SERVICE_ACCOUNT / "token").read_text().strip()
+        # Without the cluster's CA file, fall back to the CA bundle from the environment.
+        authority = b"" if settings.ca_bundle and not ca_file.exists() else ca_file.read_bytes()
+        port = int(environment.get("KUBERNETES_SERVICE_PORT", 443))
+        server = f"https://{Address(environment['KUBERNETES_SERVICE_HOST'], port)}"
+        tls = _tls_context(_Cluster(server, authority), settings)
+    except (OSError, ValueError) as error:
         raise InvalidConfig(
-            f"Cannot read the service account's token in {SERVICE_ACCOUNT}: "
-            f"{type(error).__name__}. Set automountServiceAccountToken: true in the pod template "
-            "or the ServiceAccount."
+            f"Cannot read the service account's token: {_cause(error)}. Set "
+            "automountServiceAccountToken: true in the pod template or the ServiceAccount."
         ) from None
-    # pykube keeps a final line break, which is invalid in a header.
-    return Access(cluster.server, config.namespace.strip(), config.user["token"].strip(), tls)
+    return Access(server, namespace or _pod_namespace(environment), f"Bearer {token}", tls)
 
 
-# --- kubeconfig ---
+def _pod_namespace(environment: Mapping[str, str]) -> str | None:
+    namespace = environment.get("POD_NAMESPACE")
+    if not namespace and "KUBERNETES_SERVICE_HOST" in environment:
+        with suppress(OSError):
+            return (SERVICE_ACCOUNT / "namespace").read_text().strip()
+    return namespace
 
 
-class _Entry(Confidential, Struct, frozen=True):
-    """A cluster, user or context from a kubeconfig."""
-
-    values: Json
-    folder: Path
-    """The folder of the kubeconfig file, against which relative paths are resolved."""
-
-
-class _Kubeconfigs:
-    """A merged view of the files in KUBECONFIG, which pykube cannot provide.
-
-    As with kubectl, the first file wins if several files define the same entry.
-    """
-
-    def __init__(self, paths: Sequence[Path]) -> None:
-        self._documents: dict[Path, Json] = {
-            path: without_nulls(yaml.load(path.read_bytes(), _YAML))  # noqa: S506 - a safe loader
-            for path in paths
-        }
-
-    @property
-    def current_context(self) -> str | None:
-        """The name of the current context, None if no file has one."""
-        names = (document.get("current-context") for document in self._documents.values())
-        return next(filter(None, names), None)
-
-    def entry(self, kind: Literal["cluster", "user", "context"], name: str | None) -> _Entry:
-        """Returns the entry with this name. Raises InvalidConfig if no file defines it."""
-        for path, document in self._documents.items():
-            for candidate in document.get(f"{kind}s", ()):
-                if candidate["name"] == name:
-                    return _read_entry(path, kind, candidate.get(kind, {}))
-        raise InvalidConfig(
-            f"Kubeconfig {next(iter(self._documents))} has no {kind} {name!r}. Run `kubectl config "
-            "view` to see it."
-        )
-
-
-def _read_entry(path: Path, kind: str, values: Json) -> _Entry:
-    """Uses pykube to load the certificates and keys of one entry, whether inline or in files.
-
-    We pass only this entry, because pykube fails if a file of any entry is missing, even an unused
-    one. We also remove empty values, which pykube would take for paths.
-    """
-    values = {key: value for key, value in values.items() if value != ""}
-    if kind == "cluster" and "server" not in values:  # pykube would send the token to localhost
-        raise InvalidConfig(f"A cluster in kubeconfig {path} has no server. Add its URL.")
-    config = pykube.KubeConfig({f"{kind}s": [{"name": "chosen", kind: values}]})
-    config.filepath = path
-    # Read our only entry back from `config.clusters`, `config.users` or `config.contexts`.
-    return _Entry(_with_contents(getattr(config, f"{kind}s")["chosen"]), path.parent)
-
-
-def _with_contents(entry: Json) -> Json:
-    """Replaces the certificates and keys in a pykube entry with their bytes.
-
-    For example, the file ``client-key`` becomes ``client-key-data``, as if it had been inline.
-    """
-    files = {key: value for key, value in entry.items() if isinstance(value, BytesOrFile)}
-    others = {key: value for key, value in entry.items() if key not in files}
-    return others | {f"{key}-data": file.bytes() for key, file in files.items()}
-
-
-def _read_kubeconfig(paths: Sequence[Path], settings: Settings) -> Access:
-    files = _Kubeconfigs(paths)
-    context_name = settings.context or files.current_context
-    context_entry = files.entry("context", context_name)
-    context = msgspec.convert(context_entry.values, _Context)
-    cluster_entry = files.entry("cluster", context.cluster)
-    cluster = msgspec.convert(cluster_entry.values, _Cluster)
+def _read_context(files: Kubeconfig, name: str, context: _Context, settings: Settings) -> Access:
+    cluster_values, _ = files.entry("cluster", context.cluster)
+    if "server" not in cluster_values:
+        raise ValueError(f"cluster {context.cluster!r} is missing, or has no server")
+    cluster = msgspec.convert(cluster_values, _Cluster)
+    user_values, folder = files.entry("user", context.user)
+    if "://" not in cluster.server:  # kubectl then uses plain HTTP, and sends no credentials
+        cluster.server, user_values = f"http://{cluster.server}", {}
     proxy = find_proxy(cluster.server, cluster.proxy_url, settings.environment)
-    credentials = (
-        _log_in(files.entry("user", context.user), cluster_entry)
-        if context.user
-        else ApiCredentials()
-    )
     tls = _tls_context(cluster, settings)
-    if credentials.client_certificate_data:
-        _load_client_certificate(tls, credentials)
-    token = credentials.token.strip()
+    authorization = _log_in(msgspec.convert(user_values, _User), folder, cluster_values, tls)
+    namespace = context.namespace or _pod_namespace(settings.environment)
     return Access(
-        cluster.server, context.namespace, token, tls, cluster.tls_server_name, proxy, context_name
+        cluster.server, namespace, authorization, tls, cluster.tls_server_name, proxy, name
     )
 
 
-def _log_in(user_entry: _Entry, cluster_entry: _Entry) -> ApiCredentials:
-    """Returns the credentials in a user entry, or runs its credential plugin to obtain them."""
-    user = msgspec.convert(user_entry.values, _User)
+def _log_in(user: _User, folder: Path, cluster: Json, tls: ssl.SSLContext) -> str:
+    """Returns the header ``Authorization``, and loads any client certificate into ``tls``."""
     if user.exec is not None:
-        return user.exec.run(user_entry.folder, cluster_entry.values)
-    # pykube ignores tokenFile.
-    token = (user_entry.folder / user.token_file).read_text() if user.token_file else user.token
-    return ApiCredentials(token, _pem(user.client_certificate_data), _pem(user.client_key_data))
+        found = user.exec.run(folder, cluster)
+    else:
+        token = (folder / user.token_file).read_text() if user.token_file else user.token
+        found = ApiCredentials(
+            token, _pem(user.client_certificate_data), _pem(user.client_key_data)
+        )
+    if found.client_certificate_data:
+        _load_client_certificate(tls, found)
+    if found.token.strip():
+        return f"Bearer {found.token.strip()}"
+    login = b64encode(f"{user.username}:{user.password}".encode()).decode()
+    return f"Basic {login}" if user.username else ""
 
 
 # --- TLS ---

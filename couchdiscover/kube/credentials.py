@@ -24,18 +24,11 @@ from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube.environment import ContainerEnvironment, Value
 from couchdiscover.net.address import FORMER_PASSWORD, FORMER_USER, Credentials
 
-
-class _Pair(Struct, frozen=True):
-    """The names of the two variables that together define an administrator."""
-
-    user: str
-    password: str
-
-
 _PAIRS = (
-    _Pair("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS"),  # couchdiscover's own names, since 0.2
-    _Pair("COUCHDB_USER", "COUCHDB_PASSWORD"),  # the official image's names
+    ("COUCHDB_ADMIN_USER", "COUCHDB_ADMIN_PASS"),  # couchdiscover's own names, since 0.2
+    ("COUCHDB_USER", "COUCHDB_PASSWORD"),  # the official image's names
 )
+"""The variables for the user and the password, which together define an administrator."""
 
 _FIX = "Set COUCHDB_USER and COUCHDB_PASSWORD for couchdiscover itself."
 """Ends the messages about credentials that are missing or unusable."""
@@ -82,9 +75,19 @@ def placeholder_message(source: str) -> str:
 def own_administrator(environment: Mapping[str, str]) -> Administrator | None:
     """Returns the administrator from couchdiscover's own environment, None if it has none.
 
-    Raises InvalidConfig if a value is invalid.
+    Raises InvalidConfig if a value is invalid, or if only half of a pair is set. The caller would
+    otherwise log in with the container's credentials, which the user meant to replace.
     """
-    return _find_administrator(partial(_own_value, environment))
+    get = partial(_own_value, environment)
+    if administrator := _find_administrator(get):
+        return administrator
+    for given, missing in (*_PAIRS, *map(reversed, _PAIRS)):
+        if _stored_value(get(given)):
+            raise InvalidConfig(
+                f"couchdiscover has {given}, but its {missing} is missing or empty. Set both, or "
+                "neither to use the credentials of CouchDB's container."
+            )
+    return None
 
 
 def _own_value(environment: Mapping[str, str], name: str) -> Value | None:
@@ -96,11 +99,9 @@ def _own_value(environment: Mapping[str, str], name: str) -> Value | None:
         return None
     source = f"{path} (from {name}_FILE)"
     try:
-        return Value(Path(path).read_text(encoding="utf-8"), source)
-    except (OSError, UnicodeDecodeError) as error:
-        raise InvalidConfig(
-            f"Cannot read {source}: {type(error).__name__}. Correct the path or the file."
-        ) from None
+        return Value(Path(path).read_text("utf-8", errors="surrogateescape"), source)
+    except OSError as error:
+        raise InvalidConfig(f"Cannot read {source}: {error.strerror}. Correct the path.") from None
 
 
 def container_administrator(
@@ -132,20 +133,22 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
     Raises InvalidConfig if no login can work with these values.
     """
     for pair in _PAIRS:
-        user, password = _stored_value(get(pair.user)), _stored_value(get(pair.password))
+        user, password = (_stored_value(get(name)) for name in pair)
         if user is None or password is None:
             continue
         _validate(user, password)
         former = _find_former(get, user, password)
-        # If both values look like placeholders, we report only the password.
-        for variable, value in ((pair.password, password), (pair.user, user)):
+        source, placeholder_source = password.source, None
+        # The message about a failed login says where the password comes from. We append our
+        # suspicion to that description. If both values are suspicious, we report the password.
+        for variable, value in zip(pair, (user, password), strict=True):
             if _PLACEHOLDER.fullmatch(value.text):
-                # The message about a failed login says where the password comes from. We append
-                # our suspicion to that description, so that the user sees it in the same message.
                 source = f"{password.source} (likely cause: {variable} looks like a placeholder)"
-                credentials = Credentials(user.text, password.text, source, former)
-                return Administrator(credentials, placeholder_source=value.source)
-        return Administrator(Credentials(user.text, password.text, password.source, former))
+                placeholder_source = value.source
+            elif value.text.startswith("\N{BOM}"):  # we keep it, because CouchDB can have it too
+                source = f"{password.source} (likely cause: {variable} has a byte order mark)"
+        credentials = Credentials(user.text, password.text, source, former)
+        return Administrator(credentials, placeholder_source)
     return None
 
 

@@ -99,12 +99,18 @@ class _Forward:
         self._port = None
         self._has_result.set()
 
-    @property
-    def is_broken(self) -> bool:
-        """Whether kubectl has exited, has not started in time, or no longer delivers responses."""
-        if not self._has_result.is_set():
-            return time.monotonic() - self.started_at >= LISTEN_SECONDS
-        return self._port is None or self.unanswered >= MAX_UNANSWERED
+    def needs_restart(self, address: Address) -> bool:
+        """Whether kubectl is broken or outdated, and old enough to be replaced.
+
+        It is broken if it has exited, has not started in time, or no longer delivers responses. A
+        new ``address`` means that the pod was replaced, while kubectl forwards to the old pod.
+        """
+        age = time.monotonic() - self.started_at
+        if self._has_result.is_set():
+            is_broken = self._port is None or self.unanswered >= MAX_UNANSWERED
+        else:
+            is_broken = age >= LISTEN_SECONDS
+        return age >= RETRY_FORWARD_SECONDS and (is_broken or address != self.address)
 
     def local_address(self) -> Address:
         """Waits until kubectl listens, and returns the local address. Raises OSError or Denied."""
@@ -175,26 +181,14 @@ class PortForwards(Route):
             if self._is_closed:
                 raise OSError(errno.ENOTCONN, "the run has ended")
             forward = self._forwards.get(pod)
-            if forward is None or self._needs_restart(forward, address):
-                forward = self._start(pod, address)
+            if forward is None or forward.needs_restart(address):
+                if forward is not None:
+                    self._forwards.pop(pod).stop()
+                # Without a number before the colon, kubectl picks a free local port and prints it.
+                target = [f"--address={LOOPBACK}", f"pod/{pod}", f":{address.port}"]
+                forward = _Forward([*self._command, *target], self._environment, address)
+                self._forwards[pod] = forward
         return forward.local_address()
-
-    @staticmethod
-    def _needs_restart(forward: _Forward, address: Address) -> bool:
-        """Whether a forward is broken or outdated, and old enough to be replaced.
-
-        A new address means that the pod was replaced, while kubectl still forwards to the old pod.
-        """
-        is_due = time.monotonic() - forward.started_at >= RETRY_FORWARD_SECONDS
-        return is_due and (forward.is_broken or forward.address != address)
-
-    def _start(self, pod: str, address: Address) -> _Forward:
-        if old := self._forwards.pop(pod, None):
-            old.stop()
-        # Without a number before the colon, kubectl picks a free local port and prints it.
-        command = [*self._command, f"--address={LOOPBACK}", f"pod/{pod}", f":{address.port}"]
-        forward = self._forwards[pod] = _Forward(command, self._environment, address)
-        return forward
 
     def note(self, pod: str, *, has_answered: bool) -> None:
         """Counts a pod's consecutive unanswered requests, which reveal a dead forward."""

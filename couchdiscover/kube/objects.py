@@ -5,7 +5,6 @@ The API omits empty fields or sends null for them, so every field has a default,
 uses in both cases. The StatefulSet itself is in ``statefulset.py``.
 """
 
-from collections.abc import Mapping
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, TypeVar, dataclass_transform
@@ -21,14 +20,19 @@ Json = dict[str, Any]
 """An object in JSON or YAML."""
 
 
-def parse(obj: Mapping[str, Any], kind: type[Parsed]) -> Parsed:
+def parse(obj: object, kind: type[Parsed]) -> Parsed:
     """Converts an API response to a record. Raises ApiUnavailable if it does not fit the record."""
     try:
         return msgspec.convert(without_nulls(obj), kind)
-    except (msgspec.ValidationError, UnicodeError) as error:  # their texts contain no value
+    except (msgspec.ValidationError, UnicodeError, RecursionError) as error:  # they quote no value
         raise ApiUnavailable(
             f"The Kubernetes API sent an invalid {kind.__name__}: {error}. Check the API server."
         ) from None
+
+
+def parse_items(obj: Json, kind: type[Parsed]) -> list[Parsed]:
+    """Like ``parse``, for the items of a list such as a PodList."""
+    return parse(obj.get("items") or [], list[kind])  # type: ignore[valid-type]
 
 
 def without_nulls(value: Any) -> Any:
@@ -208,12 +212,6 @@ class EndpointSlice(Named):
     ports: list[Port] = []
 
 
-class EndpointSliceList(Object):
-    """A list of EndpointSlices."""
-
-    items: list[EndpointSlice] = []
-
-
 class EndpointAddress(Object):
     """A pod in v1 Endpoints."""
 
@@ -247,10 +245,6 @@ class Data(Named):
     """A Secret or a ConfigMap."""
 
     data: dict[str, str] = {}
-
-
-class Job(Named):
-    """A Job."""
 
 
 class ServiceSpec(Object):
@@ -308,12 +302,6 @@ class Pvc(Named):
         return self.metadata.deletion_timestamp is not None or "Pod" in owners
 
 
-class PvcList(Object):
-    """A list of PersistentVolumeClaims."""
-
-    items: list[Pvc] = []
-
-
 class AutoscalerSpec(Object):
     """The specification of a HorizontalPodAutoscaler."""
 
@@ -324,12 +312,6 @@ class Autoscaler(Named):
     """A HorizontalPodAutoscaler."""
 
     spec: AutoscalerSpec = AutoscalerSpec()
-
-
-class AutoscalerList(Object):
-    """A list of HorizontalPodAutoscalers."""
-
-    items: list[Autoscaler] = []
 
 
 class RetentionPolicy(Object):

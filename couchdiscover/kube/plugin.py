@@ -62,9 +62,15 @@ class Plugin(Confidential, Struct, frozen=True, rename="camel"):
                 check=True,
             )
             return msgspec.json.decode(answer.stdout, type=_Answer).status
-        except (OSError, subprocess.SubprocessError, msgspec.MsgspecError) as error:
-            raise Denied(
-                f"Cannot log in to Kubernetes: credential plugin {command} failed "
-                f"({type(error).__name__}). Install it or log in again, until `kubectl get pods` "
-                "works."
-            ) from None
+        except OSError as error:
+            cause = error.strerror
+        except subprocess.CalledProcessError as error:  # its text has the plugin's arguments
+            cause = f"exit code {error.returncode}"
+        except subprocess.TimeoutExpired:
+            cause = f"no result after {PLUGIN_SECONDS:.0f} s"
+        except msgspec.MsgspecError:
+            cause = "it printed no ExecCredential"
+        raise Denied(
+            f"Cannot log in to Kubernetes: credential plugin {command} failed ({cause}). Install "
+            "it or log in again, until `kubectl get pods` works."
+        )

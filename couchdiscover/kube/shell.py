@@ -55,7 +55,7 @@ class Shell:
             self._socket: Any = websocket.create_connection(
                 f"{server}/api/v1/namespaces/{namespace}/pods/{pod}/exec?{query}",
                 SILENCE_SECONDS,
-                header=[f"Authorization: Bearer {access.token}"] if access.token else [],
+                header=[f"Authorization: {access.authorization}"] if access.authorization else [],
                 subprotocols=[PROTOCOL],
                 sslopt=tls,
                 http_no_proxy=["*"],  # `access` has already found that no proxy applies

@@ -11,12 +11,12 @@ It relies on image names, commands and variables, and can be wrong if these are 
 """
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from datetime import UTC, datetime
 
 from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube import images
-from couchdiscover.kube.objects import Container, Named, Object, Spec, Status
+from couchdiscover.kube.objects import Container, Named, Spec, Status
 from couchdiscover.kube.topology import Volume
 
 COUCHDB_PORT = 5984
@@ -283,9 +283,3 @@ def _could_differ_by_pod(expression: str, container: Container) -> bool:
 def _variables_in(text: str) -> set[str]:
     """Returns the names of the variables that a text uses in the form ``$(NAME)``."""
     return set(re.findall(r"\$\((.+?)\)", text))
-
-
-class StatefulSetList(Object):
-    """A list of StatefulSets."""
-
-    items: Sequence[StatefulSet] = ()

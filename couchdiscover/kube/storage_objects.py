@@ -1,18 +1,28 @@
 """Typed records for the objects that only ``couchdiscover volume`` reads, as in ``objects.py``."""
 
+import math
 import re
+from fractions import Fraction
 
+from couchdiscover.errors import InvalidConfig
 from couchdiscover.kube import images
 from couchdiscover.kube.objects import Json, Named, Object, PodSpec, Reference
 
+_FACTORS = {
+    **{prefix: Fraction(1000) ** power for power, prefix in enumerate([*"num", "", *"kMGTPE"], -3)},
+    **{f"{prefix}i": Fraction(1024) ** power for power, prefix in enumerate("KMGTPE", 1)},
+}
 
-def bytes_of(quantity: str) -> float:
-    """Parses a size such as "10Gi" or "500M". Returns 0 for an unusual format, such as "1e9"."""
-    if not (found := re.fullmatch(r"(\d+(?:\.\d+)?)([kKMGTPE]?)(i?)", quantity)):
-        return 0
-    number, prefix, is_binary = found.groups()
-    power = " KMGTPE".index(prefix.upper() or " ")
-    return float(number) * float((1024 if is_binary else 1000) ** power)
+
+def bytes_of(quantity: str) -> int:
+    """Parses a size such as "10Gi", "2e9" or "1288490188800m". Raises InvalidConfig.
+
+    The last is how Kubernetes returns 1.2Gi. Like Kubernetes, we round up to whole bytes.
+    """
+    found = re.fullmatch(r"(\+?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d\d?)?)(\D*)", quantity)
+    if not found or found[2] not in _FACTORS:
+        raise InvalidConfig(f"Invalid size {quantity!r} of a volume. Use a size such as 10Gi.")
+    return math.ceil(Fraction(found[1]) * _FACTORS[found[2]])
 
 
 class VolumeStatus(Object):

@@ -19,7 +19,7 @@ from couchdiscover.errors import CouchdiscoverError, InvalidConfig
 from couchdiscover.kube.client import Kube
 from couchdiscover.kube.names import PodIdentity, is_subdomain, parse_pod_name
 from couchdiscover.output.listing import first_of
-from couchdiscover.output.log import LOGGER
+from couchdiscover.output.log import LOGGER, heading
 from couchdiscover.settings import Scope, Settings
 
 DEFAULT_DOMAIN = "cluster.local"
@@ -46,13 +46,16 @@ class Target(Struct, frozen=True):
 def find_target(settings: Settings, kube: Kube) -> Target:
     """Determines the StatefulSet, namespace and scope from the options and the environment.
 
+    With a kubeconfig, it first logs the cluster, which could be another than the user expects.
     Raises InvalidConfig if the StatefulSet is unknown, or if the namespace or the scope is invalid.
     """
+    if kube.context is not None:
+        heading(f"Using context {kube.context} of the kubeconfig.")
     environment = settings.environment
     own = _own_pod(environment)
     own_namespace = environment.get("POD_NAMESPACE") or kube.access.namespace
     statefulset = settings.statefulset or (own.statefulset if own else None)
-    namespace = settings.namespace or own_namespace or "default"
+    namespace = settings.namespace or kube.access.namespace or "default"
     if not is_subdomain(namespace):
         raise InvalidConfig(f"Invalid namespace {namespace!r}. Set --namespace.")
     if statefulset is None:
@@ -64,9 +67,14 @@ def find_target(settings: Settings, kube: Kube) -> Target:
     # A pod of another StatefulSet or namespace is not one of the target's pods.
     is_in_namespace = not own_namespace or own_namespace == namespace
     target_pod = own if own and own.statefulset == statefulset and is_in_namespace else None
-    is_pod_scope = _scope(settings, statefulset, target_pod) is Scope.POD
+    if settings.scope is Scope.POD and target_pod is None:
+        raise InvalidConfig(
+            f"Invalid --scope pod: {socket.gethostname()} is not a pod of StatefulSet "
+            f"{statefulset}. Use --scope statefulset, or set POD_NAME and POD_NAMESPACE."
+        )
+    own_pod = None if settings.scope is Scope.STATEFULSET else target_pod
     domain = settings.cluster_domain or _domain_from_resolv_conf()
-    return Target(namespace, statefulset, target_pod if is_pod_scope else None, domain)
+    return Target(namespace, statefulset, own_pod, domain)
 
 
 def statefulset_hint(kube: Kube, namespace: str) -> str:
@@ -110,19 +118,6 @@ def _own_pod(environment: Mapping[str, str]) -> PodIdentity | None:
     if not name and "KUBERNETES_SERVICE_HOST" in environment:
         name = socket.gethostname().partition(".")[0]
     return parse_pod_name(name)
-
-
-def _scope(settings: Settings, statefulset: str, own: PodIdentity | None) -> Scope:
-    """Resolves the scope ``auto``. Raises InvalidConfig if the scope ``pod`` is impossible here."""
-    scope = settings.scope
-    if scope is Scope.AUTO:
-        scope = Scope.POD if own else Scope.STATEFULSET
-    if scope is Scope.POD and own is None:
-        raise InvalidConfig(
-            f"Invalid --scope pod: {socket.gethostname()} is not a pod of StatefulSet "
-            f"{statefulset}. Use --scope statefulset, or set POD_NAME and POD_NAMESPACE."
-        )
-    return scope
 
 
 def _domain_from_resolv_conf() -> str:

@@ -77,7 +77,7 @@ class Output(logging.Handler):
         if self._is_holding and getattr(record, "may_be_held", False):
             self._held.append(record)
             return
-        if record.levelno == logging.INFO:
+        if record.levelno == logging.INFO and not getattr(record, "is_heading", False):
             self.stop_holding()  # an ordinary line shows that there is work to introduce
         self._write_record(record)
 
@@ -97,6 +97,11 @@ class Output(logging.Handler):
 def introduce(text: str) -> None:
     """Logs an introduction, which a terminal or hook shows only if work or a wait follows."""
     LOGGER.info(text, extra={"may_be_held": True})
+
+
+def heading(text: str) -> None:
+    """Logs a line that is always shown, but is no sign of work, and so releases no introduction."""
+    LOGGER.info(text, extra={"is_heading": True})
 
 
 def log_result_warning(text: str) -> None:

@@ -7,7 +7,7 @@ quotes their contents, because any line may contain a password.
 """
 
 import base64
-import binascii
+import math
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -24,6 +24,9 @@ STANDARD_INPUT = "-"
 DATA = ("Secret", "ConfigMap")
 _SET_BY_CLUSTER = ("creationTimestamp", "generation", "managedFields", "resourceVersion", "uid")
 """Metadata that the cluster has set, as in the output of ``kubectl get``."""
+
+MAX_BYTES, MAX_VALUES, MAX_DEPTH = 16 * 2**20, 200_000, 100
+"""The limits for one file, which keep a mistaken or generated file from filling the memory."""
 
 
 class ManifestError(SandboxError):
@@ -60,10 +63,11 @@ _Safe: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
 class _Loader(_Safe):  # type: ignore[misc]
-    """Reads a bare ``=`` as text, as kubectl does."""
+    """Reads an unquoted date or ``=`` as text, as kubectl does."""
 
 
-_Loader.add_constructor("tag:yaml.org,2002:value", _Safe.construct_yaml_str)
+for _tag in ("timestamp", "value"):
+    _Loader.add_constructor(f"tag:yaml.org,2002:{_tag}", _Safe.construct_yaml_str)
 
 
 def read(files: Sequence[str], namespace: str = "default") -> Manifests:
@@ -75,18 +79,57 @@ def read(files: Sequence[str], namespace: str = "default") -> Manifests:
     for name in _expand(files):
         title = "standard input" if name == STANDARD_INPUT else name
         try:
-            content = sys.stdin.buffer.read() if name == STANDARD_INPUT else Path(name).read_bytes()
+            content = _read_bytes(name)
         except (OSError, ValueError):
             raise ManifestError(f"Cannot read {title!r}. Check the path.") from None
         add(manifests, content, title, namespace)
     return manifests
 
 
+def _read_bytes(name: str) -> bytes:
+    if name == STANDARD_INPUT:
+        return sys.stdin.buffer.read(MAX_BYTES + 1)
+    with Path(name).open("rb") as file:
+        return file.read(MAX_BYTES + 1)
+
+
+def _is_within_limits(content: bytes | str) -> bool:
+    """Measures YAML without building it. Raises yaml.YAMLError.
+
+    An alias counts as all that it stands for, because ten lines of aliases to aliases can stand for
+    a billion values. A long text counts as one value for each 100 characters.
+    """
+    count, sizes, unfinished = 0.0, dict[str, float](), list[tuple[str, float]]()
+    for event in yaml.parse(content, _Loader):
+        if isinstance(event, yaml.CollectionStartEvent):
+            unfinished.append((str(event.anchor), count))
+            sizes[str(event.anchor)] = math.inf  # an alias inside its own anchor never ends
+            count += 1
+        elif isinstance(event, yaml.CollectionEndEvent):
+            anchor, start = unfinished.pop()
+            sizes[anchor] = count - start
+        elif isinstance(event, yaml.ScalarEvent):
+            sizes[str(event.anchor)] = 1 + len(event.value) // 100
+        if isinstance(event, yaml.ScalarEvent | yaml.AliasEvent):
+            count += sizes.get(str(event.anchor), 1)
+        if count > MAX_VALUES or len(unfinished) > MAX_DEPTH:
+            return False
+    return True
+
+
 def add(manifests: Manifests, content: bytes | str, title: str, namespace: str) -> None:
     """Adds the objects in a text. ``title`` names the text in messages. Raises ManifestError."""
+    too_large = ManifestError(
+        f"Cannot read {title}: it exceeds {MAX_BYTES >> 20} MiB, {MAX_VALUES:,} values or "
+        f"{MAX_DEPTH} levels. Leave out the objects that CouchDB does not need."
+    )
     try:
-        documents = list(yaml.load_all(content, _Loader))
-    except (yaml.YAMLError, ValueError, RecursionError) as error:
+        if len(content) > MAX_BYTES or not _is_within_limits(content):
+            raise too_large
+        documents = [_without_nulls(document) for document in yaml.load_all(content, _Loader)]
+    except RecursionError:  # aliases can add levels
+        raise too_large from None
+    except (yaml.YAMLError, ValueError, KeyError) as error:
         mark = getattr(error, "problem_mark", None)  # the error's own text would quote the file
         line = f", line {mark.line + 1}" if mark is not None else ""
         raise ManifestError(
@@ -123,7 +166,7 @@ def _add(manifests: Manifests, document: Any, title: str, namespace: str) -> Non
                 f"Not a Kubernetes object: {title}. It needs apiVersion, kind and metadata.name. "
                 "For a Helm chart, use the output of `helm template`."
             )
-    obj: Object = _without_nulls(msgspec.to_builtins(document))
+    obj: Object = msgspec.to_builtins(document)
     metadata = {k: v for k, v in obj["metadata"].items() if k not in _SET_BY_CLUSTER}
     obj_namespace = str(metadata.setdefault("namespace", namespace))
     obj["metadata"] = metadata
@@ -134,7 +177,7 @@ def _add(manifests: Manifests, document: Any, title: str, namespace: str) -> Non
             spec = spec_of(obj, SPECS[kind])
             if isinstance(spec, StatefulSetSpec):
                 _check_selector(spec)
-    except (msgspec.ValidationError, binascii.Error) as error:
+    except (msgspec.ValidationError, ValueError) as error:
         raise ManifestError(
             f"Invalid {kind} {name} in {title}: {error}. Correct the manifest, and replace any "
             "placeholders."
@@ -152,7 +195,8 @@ def _data(obj: Object) -> dict[str, str]:
     texts = msgspec.convert(obj.pop("stringData", {}), dict[str, str])
     for key, value in data.items() if obj["kind"] == "Secret" else ():
         if {*"[{<$:"}.isdisjoint(value):
-            base64.b64decode(value)
+            data[key] = value.replace("\r", "").replace("\n", "")  # Kubernetes skips only these
+            base64.b64decode(data[key], validate=True)
         else:
             texts.setdefault(key, value)
     return data | {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()}
@@ -161,6 +205,8 @@ def _data(obj: Object) -> dict[str, str]:
 def _check_selector(spec: StatefulSetSpec) -> None:
     """Raises msgspec.ValidationError for a selector that Kubernetes refuses."""
     labels = spec.template.metadata.labels
+    if not (spec.selector.match_labels or spec.selector.match_expressions):
+        raise msgspec.ValidationError("spec.selector is missing")
     if not spec.selector.match_labels.items() <= labels.items():
         raise msgspec.ValidationError("spec.selector does not match the labels of spec.template")
 

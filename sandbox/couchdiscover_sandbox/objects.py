@@ -205,6 +205,7 @@ class Selector(Part):
     """Which pods belong to a StatefulSet."""
 
     match_labels: dict[str, str] = {}
+    match_expressions: list[Object] = []
 
 
 class Ordinals(Part):

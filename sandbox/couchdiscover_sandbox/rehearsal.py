@@ -40,6 +40,9 @@ Echo = Callable[[str], None]
 DEFAULT_TIMEOUT = 60.0
 """The timeout of ``run`` in seconds."""
 
+MAX_REPLICAS = 200
+"""The most pods that we simulate for one StatefulSet, as in ``demo --nodes``."""
+
 _NOT_SIMULATED = (
     "storage, NetworkPolicies, RBAC, admission control, scheduling, resource limits, DNS caches, "
     "restarts, probes other than httpGet readiness probes, ServiceAccounts, pulling images"
@@ -141,6 +144,11 @@ def _sandbox(
 ) -> Sandbox:
     """Returns a sandbox for one of the StatefulSets."""
     spec = spec_of(statefulset, StatefulSetSpec)
+    if not 0 <= spec.replicas <= MAX_REPLICAS:
+        raise ManifestError(
+            f"StatefulSet {statefulset['metadata']['name']} has {spec.replicas} replicas. Rehearse "
+            f"with 1 to {MAX_REPLICAS}."
+        )
     container = couchdb_container(spec)
     names = [v.value for v in container.env if v.name == "NODENAME"] if container else []
     domain = re.search(r"\.svc\.([a-z0-9.-]*[a-z0-9])", "".join(names))
@@ -321,7 +329,9 @@ class Rehearsal:
             return 4
         self.echo(f"{invocation.source} runs:")
         arguments = [expand(text, variables) for text in invocation.arguments] or ["run"]
-        environment = {"POD_NAMESPACE": invocation.namespace, **variables}
+        # A real Job defaults to its own namespace, and not to that of the sandbox's kubeconfig.
+        own = variables.get("POD_NAMESPACE", invocation.namespace)
+        environment = {"POD_NAMESPACE": own, "COUCHDISCOVER_NAMESPACE": own, **variables}
         return self._command([*arguments, "--timeout", self.timeout], environment)
 
     def check(self) -> int:

@@ -12,7 +12,7 @@ import pytest
 from couchdiscover_sandbox.image import Startup, parse_ini, read_startup
 from couchdiscover_sandbox.invocations import in_template
 from couchdiscover_sandbox.kubelet import NotStartedError, PodContext
-from couchdiscover_sandbox.manifests import ManifestError, Manifests, add
+from couchdiscover_sandbox.manifests import MAX_BYTES, ManifestError, Manifests, add
 from couchdiscover_sandbox.objects import Container, PodSpec
 
 HOSTS = ("couchdb-0.couchdb.db.svc.cluster.local", "couchdb-0")
@@ -46,6 +46,10 @@ def container(**fields: Any) -> Container:
 
 # --- reading ---
 
+ALIASES = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(40))
+NO_SELECTOR = """{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: s},
+    spec: {template: {spec: {containers: []}}}}"""
+
 
 @pytest.mark.parametrize(
     ("text", "problem"),
@@ -59,6 +63,15 @@ def container(**fields: Any) -> Container:
             "Expected `str`, got `int`",
             id="a number in a ConfigMap",
         ),
+        pytest.param(OBJECTS.replace("c2Vj", "c2 Vj"), "Secret s", id="a space in base64"),
+        pytest.param(NO_SELECTOR, "spec.selector is missing", id="no selector"),
+        pytest.param(ALIASES, "it exceeds", id="aliases that expand"),
+        pytest.param(
+            f"[&a {'x' * 10**6}{', *a' * 100}]", "it exceeds", id="aliases of a long text"
+        ),
+        pytest.param("a: &a [*a]", "it exceeds", id="an alias of itself"),
+        pytest.param("[" * 200 + "]" * 200, "it exceeds", id="deep nesting"),
+        pytest.param("#" * (MAX_BYTES + 1), "it exceeds", id="a large file"),
     ],
 )
 def test_an_invalid_manifest_raises_an_error_that_names_the_problem(
@@ -207,11 +220,22 @@ def test_an_empty_zone_variable_sets_a_zone_from_3_5_1_on(version: str, zone: st
 def test_a_single_setcookie_flag_overrides_the_cookie_variable() -> None:
     """Erlang ignores a flag that is given twice, even with the same value."""
     variable, twice = {"COUCHDB_ERLANG_COOKIE": "v"}, {"ERL_FLAGS": "-setcookie f -setcookie f"}
-    assert start({}).cookie == start({}).cookie
     assert start(variable).cookie == "v"
     assert start({**variable, "ERL_FLAGS": "-setcookie f"}).cookie == "f"
     assert start({**variable, **twice}).cookie == "v"
     assert start(twice).cookie != start(twice).cookie, "each container generates its own"
+
+
+def test_without_a_cookie_each_container_generates_its_own() -> None:
+    for variables in ({}, {"COUCHDB_ERLANG_COOKIE": ""}):
+        assert start(variables).cookie != start(variables).cookie
+
+
+@pytest.mark.parametrize("mount", ["/opt/couchdb/.erlang.cookie", ETC, f"{ETC}/vm.args"])
+def test_a_cookie_that_we_cannot_see_is_listed_as_not_simulated(mount: str) -> None:
+    first, second = (read_startup(container(), CREDENTIALS, {}, [mount], HOSTS) for _ in range(2))
+    assert first.cookie == second.cookie
+    assert "Erlang cookie" in " ".join(first.notes)
 
 
 def test_later_ini_files_override_earlier_ones() -> None:

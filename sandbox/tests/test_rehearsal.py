@@ -207,3 +207,18 @@ def test_a_pod_whose_run_has_failed_does_not_blame_its_probe() -> None:
     code, output = rehearse(objects, "5s")
     assert code != 0
     assert "`run` has not succeeded." in output, output
+
+
+def test_nodes_without_an_erlang_cookie_form_no_cluster() -> None:
+    objects = with_helper("containers", {})
+    couchdb = objects[-1]["spec"]["template"]["spec"]["containers"][0]
+    couchdb["env"].append({"name": "COUCHDB_ERLANG_COOKIE", "value": ""})
+    code, output = rehearse(objects, "5s")
+    assert code > 1
+    assert "cookie" in output, output
+
+
+def test_too_many_replicas_are_refused() -> None:
+    objects = with_helper("containers", {})
+    objects[-1]["spec"]["replicas"] = 2**31 - 1
+    assert rehearse(objects)[0] == 2

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.manifests.examples import ROOT
 from tests.support.running.processes import Result
-from tests.support.running.runs import form_cluster, on_terminal, run
+from tests.support.running.runs import CONTEXT_LINE, form_cluster, on_terminal, run
 from tests.support.setups.nodes import Make, create_documents
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
@@ -77,6 +77,14 @@ def test_the_log_of_a_pod_keeps_its_times_and_nodes(make_sandbox: Make) -> None:
     assert ended.last_line == ended.termination
 
 
+def test_the_first_line_names_the_context_of_a_kubeconfig(make_sandbox: Make) -> None:
+    """Even in the terminal's style, in which an idle command drops its introductions."""
+    sandbox = form_cluster(make_sandbox(1))
+    assert run(sandbox, "check").err.splitlines()[0].endswith(CONTEXT_LINE)
+    brief = run(sandbox, "check", COUCHDISCOVER_IN_DEMO="1", **USUAL)
+    assert brief.err.splitlines() == [CONTEXT_LINE]
+
+
 def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox: Make) -> None:
     log = run(make_sandbox(3), pod=None, **USUAL).err
     assert log.index("Found 3 pods") < log.index("couchdb-0 at ") < log.index("All 3 nodes answer")
@@ -110,7 +118,7 @@ def test_the_log_says_that_it_leaves_out_steps(make_sandbox: Make) -> None:
 def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
     ended = as_hook(with_data(make_sandbox, 3), "--phase=before", "--replicas=2")
     assert ended.last_line.startswith("Cannot move")
-    assert (ended.out, len(ended.err.splitlines())) == ("", 1), ended.err
+    assert (ended.out, len(ended.err.splitlines())) == ("", 2), "the context, and the reason"
 
 
 @pytest.mark.slow
@@ -128,7 +136,7 @@ def test_the_readme_shows_the_real_output_of_a_first_run(make_sandbox: Make) -> 
     printed = on_terminal(make_sandbox(3), *command.split()[2:], columns=72)
     # On a busy machine, the run also waits for the nodes.
     steps = re.sub(r"(?m)^(Waiting|Receiving) .*\n(  .*\n)*", "", "\n".join(printed))
-    assert steps.splitlines() == lines
+    assert [CONTEXT_LINE, *steps.splitlines()] == lines
 
 
 @pytest.mark.slow

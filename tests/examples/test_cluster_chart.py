@@ -322,6 +322,10 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
     [
         ("clusterSize=5", "clusterSize"),
         ("replicas=0", "replicas"),
+        ("replicas=1001", "replicas"),
+        ("couchdiscover.timeout=0m0s", "timeout"),
+        ("couchdiscover.timeout=1h30", "timeout"),
+        ("storage.size=10GB", "size"),
         ("storage.class=fast", "class"),
         ("config.level=debug", "level"),
         ("couchdiscover.rebalanse=true", "rebalanse"),
@@ -454,3 +458,11 @@ def test_the_image_of_an_application(make_sandbox: Make) -> None:
         play(sandbox, render(CLUSTER_CHART, values, f"couchdbVersion={version}"), BEFORE).expect(
             code
         )
+
+
+@pytest.mark.parametrize(
+    ("timeout", "size"), [("5m0s", "1288490188800m"), ("1h30m", "2e9"), ("1.5h", "1048576Ki")]
+)
+def test_durations_and_sizes_are_those_of_kubectl(timeout: str, size: str) -> None:
+    objects = render(CLUSTER_CHART, f"couchdiscover.timeout={timeout}", f"storage.size={size}")
+    assert f"--timeout={timeout}" in str(objects)

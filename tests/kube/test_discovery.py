@@ -17,7 +17,7 @@ from couchdiscover.kube import images, statefulset, target
 from couchdiscover.kube.client import Kube
 from couchdiscover.kube.discovery import REHEARSAL_VARIABLE, Discovery
 from couchdiscover.kube.names import PodIdentity
-from couchdiscover.kube.objects import Container, parse
+from couchdiscover.kube.objects import Container, Data, parse
 from couchdiscover.kube.target import Target, find_target
 from couchdiscover.kube.topology import Topology
 from couchdiscover.settings import Scope, Settings
@@ -480,8 +480,20 @@ ADMIN = from_secret("COUCHDB_USER", "adminUsername")
         pytest.param(
             OFFICIAL | {"COUCHDB_PASSWORD": ""},
             literals(**OURS),
-            "ours:ours-pw",
+            re.compile("has COUCHDB_USER, but its COUCHDB_PASSWORD is missing or empty"),
             id="an empty password",
+        ),
+        pytest.param(
+            {"COUCHDB_PASSWORD": "x"},
+            None,
+            re.compile("has COUCHDB_PASSWORD, but its COUCHDB_USER is missing or empty"),
+            id="a password without a user",
+        ),
+        pytest.param(
+            OFFICIAL | {"COUCHDB_PASSWORD_FILE": "/lost", "COUCHDB_ADMIN_PASS_FILE": "/"},
+            None,
+            re.compile("Cannot read / .*: Is a directory"),
+            id="an unreadable file",
         ),
         pytest.param({}, None, f"admin:{PASSWORD}", id="from a Secret, as recorded"),
         # as the kubelet resolves variables
@@ -543,6 +555,23 @@ def test_credentials_come_from_our_variables_or_the_statefulset(
     assert credentials.password not in repr(credentials)
     if credentials.user in own.values():
         assert kubernetes.api.requests == []
+
+
+def test_a_byte_order_mark_is_kept_and_named(kubernetes: Environment, tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("secret\r\n", encoding="utf-8-sig")
+    own = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD_FILE": str(tmp_path / "password")}
+    credentials = kubernetes.discover(environment=own).credentials()
+    assert credentials.password == "\N{BOM}secret"
+    assert "COUCHDB_PASSWORD has a byte order mark" in credentials.source
+
+
+def test_a_secrets_value_that_is_not_utf_8_is_not_missing(
+    kubernetes: Environment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    secret = Data(data={"adminUsername": "YQ==", "adminPassword": "/w=="})
+    monkeypatch.setattr(Kube, "data", lambda *_: secret)
+    with pytest.raises(InvalidConfig, match=r"Secret couchdb.*must be UTF-8"):
+        kubernetes.discover().credentials()
 
 
 def from_field(variable: str, path: str) -> Object:
@@ -830,9 +859,15 @@ IN_POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
         pytest.param(HOST, {}, "Set --statefulset", id="outside the Kubernetes cluster"),
         pytest.param(
             "x-1",
-            {"environment": {"POD_NAME": "c-0", "POD_NAMESPACE": "db"}},
-            "c db c-0 searched.example",
+            {"environment": {"POD_NAME": "c-0", "POD_NAMESPACE": "couch"}},
+            "c couch c-0 searched.example",
             id="POD_NAME and POD_NAMESPACE",
+        ),
+        pytest.param(
+            "x-1",
+            {"environment": {"POD_NAME": "c-0", "POD_NAMESPACE": "runners"}},
+            "c couch None searched.example",
+            id="the context's namespace comes before the pod's",
         ),
         pytest.param("job-x2k", {"statefulset": "c"}, "c couch None searched.example", id="a Job"),
         pytest.param("job-x2k", {}, "Set --statefulset", id="a Job without --statefulset"),

@@ -98,6 +98,7 @@ def test_a_proxy_is_corrected(remote: Remote) -> None:
 
 def test_the_token_is_mounted(remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access, "SERVICE_ACCOUNT", remote.folder)
+    monkeypatch.setattr(access, "DEFAULT_FILE", str(remote.folder / "none"))  # not the developer's
     in_pod = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(remote.port)}
     ended = run(remote.sandbox, pod="couchdb-1", KUBECONFIG="", **in_pod)
     assert_advice(ended, 2, "Set automountServiceAccountToken: true")

@@ -28,7 +28,8 @@ LOST = "connection reset by peer"
 
 def get(url: str, seconds: float) -> bytes:
     """The answer, or the program's description of the error."""
-    session = http.new_session()
+    session = requests.Session()
+    session.trust_env = False
     for scheme in ("http://", "https://"):
         session.mount(scheme, http.BoundedAdapter())
     started = time.monotonic()
@@ -64,10 +65,12 @@ def dripping(head: bytes, drip: bytes) -> Wire:
         ),
         pytest.param(Wire((b"SSH-2.0-OpenSSH_9.9\r\n",)), INVALID, id="not HTTP"),
         pytest.param(Response(200, b"\0" * (1 << 20)), "\0" * (1 << 20), id="the largest answer"),
-        pytest.param(Response(200, b"\0" * (1 << 21)), "answer too large", id="too large"),
+        pytest.param(
+            Response(200, b"\0" * (1 << 21)), "answer too large (over 1 MiB)", id="too large"
+        ),
         pytest.param(
             Response(200, gzip.compress(b"\0" * (1 << 21)), {"content-encoding": "gzip"}),
-            "answer too large",
+            "answer too large (over 1 MiB)",
             id="too large after gzip",
         ),
     ],

@@ -26,6 +26,7 @@ spec:
           ports:
             - {containerPort: 5984}
           env:
+            - {name: COUCHDB_ERLANG_COOKIE, value: example}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NODENAME, value: $(POD_NAME).my-couch.default.svc.cluster.local}
             - {name: COUCHDB_USER, value: admin}

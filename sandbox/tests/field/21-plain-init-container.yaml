@@ -25,6 +25,7 @@ spec:
         - name: couchdb
           image: couchdb:3.5
           env:
+            - {name: COUCHDB_ERLANG_COOKIE, value: example}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NODENAME, value: $(POD_NAME).couchdb.default.svc.cluster.local}
             - {name: COUCHDB_USER, value: admin}

@@ -40,6 +40,7 @@ spec:
           restartPolicy: Always
           envFrom: [{secretRef: {name: couchdb-admin}}]
           env:
+            - {name: COUCHDB_ERLANG_COOKIE, value: example}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NODENAME, value: $(POD_NAME).couchdb.default.svc.cluster.local}
           volumeMounts:

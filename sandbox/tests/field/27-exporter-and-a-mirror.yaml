@@ -38,5 +38,6 @@ spec:
           ports: [{name: http, containerPort: 5984}]
           envFrom: [{secretRef: {name: couchdb-admin}}]
           env:
+            - {name: COUCHDB_ERLANG_COOKIE, value: example}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NODENAME, value: $(POD_NAME).couchdb.default.svc.cluster.local}

@@ -40,6 +40,7 @@ spec:
           image: couchdb:3.5
           envFrom: [{secretRef: {name: couchdb-admin}}]
           env:
+            - {name: COUCHDB_ERLANG_COOKIE, value: example}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NODENAME, value: $(POD_NAME).couchdb.default.svc.cluster.local}
           readinessProbe: {httpGet: {path: /_up, port: 5984}}

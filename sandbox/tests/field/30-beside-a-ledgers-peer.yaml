@@ -29,5 +29,6 @@ spec:
           image: couchdb:3.3.3
           ports: [{containerPort: 5984}]
           env:
+            - {name: COUCHDB_ERLANG_COOKIE, value: example}
             - {name: COUCHDB_USER, value: admin}
             - {name: COUCHDB_PASSWORD, value: example}

@@ -51,8 +51,11 @@ def start(sandbox: Sandbox, *words: str, pod: str | None = None, **environment: 
     return running
 
 
+CONTEXT_LINE = "Using context sandbox of the kubeconfig."
+
+
 def on_terminal(sandbox: Sandbox, *words: str, columns: int = 100, password: str = "") -> list[str]:
-    """Runs the command on a pseudo-terminal, and returns the lines."""
+    """Runs the command on a pseudo-terminal, and returns the lines after ``CONTEXT_LINE``."""
     screen, terminal = pty.openpty()
     termios.tcsetwinsize(terminal, (24, columns))
     command = [sys.executable, "-m", "couchdiscover", *words]
@@ -67,7 +70,7 @@ def on_terminal(sandbox: Sandbox, *words: str, columns: int = 100, password: str
             data += chunk
     os.close(screen)
     process.wait(MAX_SECONDS)
-    return data.decode().splitlines()
+    return data.decode().removeprefix(f"{CONTEXT_LINE}\r\n").splitlines()
 
 
 def form_cluster(sandbox: Sandbox) -> Sandbox:

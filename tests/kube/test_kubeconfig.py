@@ -1,0 +1,161 @@
+"""Guards against choosing another cluster than kubectl, and refusing files that it reads."""
+
+import base64
+import json
+from pathlib import Path
+
+import pytest
+import trustme
+import yaml
+
+from couchdiscover.errors import Denied, InvalidConfig
+from couchdiscover.kube import access
+from couchdiscover.kube.access import Access, read_access
+from couchdiscover.kube.kubeconfig import MAX_BYTES, MAX_VALUES
+from couchdiscover.settings import Settings
+from tests.support.stubs.api import TOKEN, kubeconfig
+
+SERVER, BEARER = "http://127.0.0.1:1", f"Bearer {TOKEN}"
+GOOD = yaml.safe_dump(kubeconfig(SERVER))
+IN_POD = {"KUBERNETES_SERVICE_HOST": "127.0.0.2", "KUBERNETES_SERVICE_PORT": "1"}
+OWN_SERVER = "https://127.0.0.2:1"
+
+
+def with_user(**user: object) -> str:
+    return yaml.safe_dump(kubeconfig(SERVER, **user))  # type: ignore[arg-type]
+
+
+def read(folder: Path, *texts: str | bytes) -> Access:
+    paths = [folder / f"config-{number}" for number in range(len(texts))]
+    for path, text in zip(paths, texts, strict=True):
+        path.write_bytes(text.encode() if isinstance(text, str) else text)
+    return read_access(Settings(kubeconfig=":".join(map(str, paths))))
+
+
+@pytest.mark.parametrize(
+    ("texts", "authorization"),
+    [
+        pytest.param(["", GOOD], BEARER, id="an empty file"),
+        pytest.param(["# spare\n", GOOD], BEARER, id="only a comment"),
+        pytest.param(["clusters: null\nusers: []\n", GOOD], BEARER, id="empty lists"),
+        pytest.param([f"{GOOD}---\n"], BEARER, id="a final separator"),
+        pytest.param([f"\N{BOM}{GOOD}".replace("\n", "\r\n")], BEARER, id="saved on Windows"),
+        pytest.param([GOOD.encode("utf-16")], BEARER, id="redirected in PowerShell"),
+        pytest.param([GOOD.replace(": one", ": 2026-01-05")], BEARER, id="named like a date"),
+        pytest.param([f"x: &t {TOKEN}\n{GOOD.replace(TOKEN, '*t')}"], BEARER, id="an alias"),
+        pytest.param([with_user(**{"as-user-extra": {}})], BEARER, id="empty as-user-extra"),
+        pytest.param([with_user(token="", username="a", password="b")], "Basic YTpi", id="a login"),
+        pytest.param([GOOD.replace("name: u", "name: other")], "", id="a missing user"),
+        pytest.param([GOOD.replace("http://", "")], "", id="no scheme, and so no credentials"),
+    ],
+)
+def test_forms_that_kubectl_accepts(
+    tmp_path: Path, texts: list[str | bytes], authorization: str
+) -> None:
+    found = read(tmp_path, *texts)
+    assert (found.server, found.namespace, found.authorization) == (SERVER, "db", authorization)
+
+
+ALIASES = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(40))
+GARBAGE = base64.b64encode(TOKEN.encode()).decode()
+LIMITS = "exceeds 16 MiB, 100,000 values or 50 levels"
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        pytest.param(f"a: b\ntoken: {TOKEN}: c\n", "line 2 of .* not valid YAML", id="a typo"),
+        pytest.param(f"a: !!bool {TOKEN}", "not valid YAML", id="a wrong tag"),
+        pytest.param(b"a: \xff", "not valid YAML", id="not UTF-8"),
+        pytest.param(TOKEN, "Expected `object`, got `str`", id="plain text"),
+        pytest.param("users: [{name: [a]}]", r"at `\$.users\[0\].name`", id="a wrong type"),
+        pytest.param("", "no current context. Set --context", id="no current context"),
+        pytest.param(with_user(tokenFile="lost"), "lost: No such file", id="a missing token file"),
+        pytest.param(with_user(**{"client-key-data": "a"}), "key-data is not in base64", id="cut"),
+        pytest.param(
+            with_user(**{"client-certificate-data": GARBAGE}), "not in PEM format", id="no PEM"
+        ),
+        pytest.param(ALIASES, LIMITS, id="aliases that expand"),
+        pytest.param("a: &a [*a]", LIMITS, id="an alias of itself"),
+        pytest.param("[" * 200 + "]" * 200, LIMITS, id="deep nesting"),
+        pytest.param("- a\n" * MAX_VALUES, LIMITS, id="many values"),
+        pytest.param("#" * (MAX_BYTES + 1), LIMITS, id="a large file"),
+    ],
+)
+def test_an_unusable_file_gets_its_cause_but_is_not_quoted(
+    tmp_path: Path, text: str | bytes, message: str
+) -> None:
+    with pytest.raises(InvalidConfig, match=message) as caught:
+        read(tmp_path, text)
+    assert TOKEN not in str(caught.value)
+
+
+def test_a_thousand_clusters_are_within_the_limits(tmp_path: Path) -> None:
+    document = kubeconfig(SERVER, **{"client-key-data": "abcd" * 1500})
+    for kind in ("clusters", "users", "contexts"):
+        document[kind] += [document[kind][0] | {"name": f"n{n}"} for n in range(1000)]
+    assert read(tmp_path, json.dumps(document)).server == SERVER
+
+
+@pytest.mark.parametrize(
+    ("command", "cause"),
+    [("./lost", "No such file"), ("false", "exit code 1"), ("true", "printed no ExecCredential")],
+)
+def test_a_plugins_failure_is_said_in_words(tmp_path: Path, command: str, cause: str) -> None:
+    with pytest.raises(Denied, match=cause):
+        read(tmp_path, with_user(exec={"apiVersion": "v1", "command": command}))
+
+
+# --- inside a pod ---
+
+
+@pytest.fixture
+def default_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Mounts a service account, and returns the path of ~/.kube/config."""
+    (tmp_path / "token").write_text("of-the-pod")
+    (tmp_path / "namespace").write_text("runners")
+    trustme.CA().cert_pem.write_to_path(tmp_path / "ca.crt")
+    monkeypatch.setattr(access, "SERVICE_ACCOUNT", tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".kube").mkdir()
+    return tmp_path / ".kube/config"
+
+
+ONLY_NAMESPACE = "{current-context: a, contexts: [{name: a, context: {namespace: db}}]}"
+
+
+@pytest.mark.parametrize(
+    ("text", "server", "namespace"),
+    [
+        pytest.param(GOOD, SERVER, "db", id="a current context"),
+        pytest.param(GOOD.replace("t: one", "t: two"), SERVER, "runners", id="no namespace"),
+        pytest.param(None, OWN_SERVER, "runners", id="no file"),
+        pytest.param("", OWN_SERVER, "runners", id="an empty file"),
+        pytest.param(GOOD.replace("t: one", "t: ''"), OWN_SERVER, "runners", id="no context"),
+        pytest.param(ONLY_NAMESPACE, OWN_SERVER, "db", id="a context without a cluster"),
+    ],
+)
+def test_a_pod_uses_its_service_account_only_if_no_kubeconfig_selects_a_cluster(
+    default_file: Path, text: str | None, server: str, namespace: str
+) -> None:
+    if text is not None:
+        default_file.write_text(text)
+    found = read_access(Settings(environment=IN_POD | {"POD_NAMESPACE": "runners"}))
+    assert (found.server, found.namespace) == (server, namespace)
+
+
+@pytest.mark.parametrize("text", ["a: b: c", "current-context: lost"])
+def test_a_pod_does_not_fall_back_from_a_broken_kubeconfig(default_file: Path, text: str) -> None:
+    default_file.write_text(text)
+    with pytest.raises(InvalidConfig):
+        read_access(Settings(environment=IN_POD))
+
+
+def test_a_missing_file_is_an_error_in_the_option_but_not_in_the_variable(
+    default_file: Path,
+) -> None:
+    path = str(default_file)
+    variables = IN_POD | {"KUBECONFIG": path}
+    assert read_access(Settings(kubeconfig=path, environment=variables)).server == OWN_SERVER
+    with pytest.raises(InvalidConfig, match="No kubeconfig at"):
+        read_access(Settings(kubeconfig=path, environment=IN_POD))
