@@ -95,8 +95,26 @@ def test_pods_that_have_lost_all_volumes_form_no_empty_cluster(
     wait_for_log(namespace, FIRST, "couchdiscover", "there should be a cluster")
     assert not namespace.get("statefulset", "db-couchdb")["status"].get("readyReplicas")
 
-    cluster.succeed("uninstall", "db", "--wait", "--cascade=foreground")
+    cluster.succeed("uninstall", "db")
+    namespace.kubectl("wait", "--for=delete", "pods", PODS, "--timeout=5m")
     install(namespace, cluster)
+
+
+def test_a_pod_does_not_start_an_old_release_on_a_newer_volume(
+    namespace: Namespace, cluster: ClusterRelease
+) -> None:
+    """The cluster has only one image of CouchDB, so a folder makes it look like 3.3."""
+    install(namespace, cluster, "replicas=1")
+    if namespace.ask(FIRST, "/")["version"].startswith("3.3"):
+        pytest.skip("needs an image of CouchDB 3.5")
+    mount = {"name": "old", "mountPath": "/opt/couchdb/lib/couch-3.3.3"}
+    containers = [{"name": "copy-config", "volumeMounts": [mount]}]
+    pod = {"volumes": [{"name": "old", "emptyDir": {}}], "initContainers": containers}
+    patch = json.dumps({"spec": {"template": {"spec": pod}}})
+    namespace.kubectl("patch", "statefulset", "db-couchdb", f"--patch={patch}")
+    wait_for_log(namespace, FIRST, "copy-config", "CouchDB 3.3 would empty the files")
+    statuses = namespace.get("pod", FIRST)["status"]["initContainerStatuses"]
+    assert "waiting" in next(each for each in statuses if each["name"] == "couchdb")["state"]
 
 
 def test_a_copy_of_the_volumes_and_the_secret_does_not_reach_the_original(
@@ -108,8 +126,8 @@ def test_a_copy_of_the_volumes_and_the_secret_does_not_reach_the_original(
     other_namespace.kubectl("create", "--filename=-", text=json.dumps(secret))
     copy = ClusterRelease(other_namespace.name, cluster.image, cluster.couchdb_image)
     copy.succeed(*copy.installation(*values))
-    pack = "cd /opt/couchdb/data && tar c . | base64 -w0"
-    unpack = "cd /opt/couchdb/data && rm -rf ./* && base64 -d | tar x --no-overwrite-dir -m"
+    pack = "cd /opt/couchdb/data && tar c $(ls -A) | base64 -w0"
+    unpack = "cd /opt/couchdb/data && rm -rf ./* && base64 -d | tar x -m"
     command = "exec", "--stdin", FIRST, "--container=couchdb", "--", "bash", "-c", unpack
     other_namespace.kubectl(*command, text=namespace.bash(FIRST, pack))
     other_namespace.kubectl("delete", "pod", FIRST)
