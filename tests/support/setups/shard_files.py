@@ -73,7 +73,8 @@ def split(sandbox: Sandbox, database: str, pod: str, *, keep: bool = False) -> N
         for document in file.docs.values():
             if has_hash(half, document.id):
                 part.merge(document)
-        part.purges.extend(purge for purge in file.purges if has_hash(half, purge.doc_id))
+        purges = (purge for purge in file.purges if has_hash(half, purge.doc_id))
+        part.purges = [purge._replace(seq=seq) for seq, purge in enumerate(purges, 1)]
     if not keep:
         del shards[path]
     name = sandbox.nodes[pod].name
