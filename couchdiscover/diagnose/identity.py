@@ -2,8 +2,7 @@
 
 All members must have the same administrator password hashes, ``[couchdb] uuid`` and session secret.
 But CouchDB does not replicate these *shared settings*, and a restarted container can come back with
-values of its own (docs/design/run-design.md#shared-settings). Such differences are routine, so they
-never stop a command.
+values of its own. Such differences are routine, so they never stop a command.
 
 For example, after couchdb-2 restarts, couchdb-0 and couchdb-1 still agree. ``compare_settings``
 then returns a ``Repair`` that copies their values to couchdb-2. Without a majority, the node that
@@ -15,8 +14,7 @@ has run longest is the source. There are three exceptions:
   (``Policy.sync_settings_from``). That hash is safe to copy between nodes that have accepted our
   login with the same password.
 * If all nodes restart together, they can all lose the UUID. ``run`` therefore stores it in the
-  *volume marker*, a local document on each volume, and we restore this *kept UUID*
-  (docs/design/run-design.md#the-uuid).
+  volume marker, and we restore this *kept UUID*.
 
 Start at ``compare_settings``. For each setting, it calls ``_groups_that_share`` to find the nodes
 that can exchange it, and ``_repairs`` to choose the source within each group. The two later
@@ -365,8 +363,9 @@ def uuid_seems_generated(observation: Observation) -> bool:
 def uuid_at_risk(observation: Observation) -> Mapping[str, str]:
     """Returns ``{UUID: ""}`` if ``run`` could be too late to restore that UUID after a restart.
 
-    A UUID that seems generated is at risk if ``_replicator`` has documents, or if there is only one
-    node (docs/design/run-design.md#the-uuid-cannot-be-restored).
+    A UUID that seems generated is at risk if ``_replicator`` has documents, whose replications make
+    a restarted node generate a new one within seconds. It is also at risk if there is only one
+    node, because a generated UUID then looks like a configured one.
 
     Like ``changed_uuids``, this is a finder: the key is the message's subject, and "" means that it
     has no detail.

@@ -29,7 +29,7 @@ REPLICATIONS_FOLLOW_MAPS = (3, 4)
 """The first release that reassigns a replication when its replicator database's shard map changes.
 
 Older releases reassign replications only a minute after a node has come or gone
-(docs/design/moves-design.md#the-replicator).
+(src/couch_replicator/src/couch_replicator_clustering.erl).
 """
 
 

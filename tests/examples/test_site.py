@@ -24,7 +24,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # only the extra ``dev`` has
 CONFIGURATION = (ROOT / "zensical.toml").read_text()
 PROJECT = tomllib.loads(CONFIGURATION)["project"]
 THEME = PROJECT["theme"]["custom_dir"]
-TERMS = PROJECT["markdown_extensions"]["tools.site.extension:LikeGitHub"]["tooltips"]
 
 PAGE = """\
 # Title
@@ -71,10 +70,9 @@ flowchart LR
 
 def build(root: Path, page: str) -> subprocess.CompletedProcess[str]:
     """Builds a site that has this text as its tutorial."""
-    glossary = [f'Before. The <a id="{term}"></a>**term** is a {term}. After.' for term in TERMS]
     (root / "examples").mkdir()
-    (root / "docs/reference").mkdir(parents=True)
-    (root / "docs/reference/glossary.md").write_text("\n\n".join(glossary))
+    (root / "docs").mkdir()
+    (root / "docs/design.md").write_text("# Design\n")
     (root / "docs/tutorial.md").write_text(page)
     (root / "zensical.toml").write_text(CONFIGURATION)
     shutil.copytree(ROOT / THEME, root / THEME)
@@ -84,7 +82,7 @@ def build(root: Path, page: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=root, env=env, capture_output=True, text=True, check=False)
 
 
-def test_a_page_looks_as_on_github_and_has_tooltips(tmp_path: Path) -> None:
+def test_a_page_looks_as_on_github(tmp_path: Path) -> None:
     ended = build(tmp_path, PAGE)
     assert ended.returncode == 0, ended.stderr
     html = (tmp_path / "build/site/tutorial/index.html").read_text().partition("<h1")[2]
@@ -100,10 +98,6 @@ def test_a_page_looks_as_on_github_and_has_tooltips(tmp_path: Path) -> None:
     assert re.findall(r'<h2 id="(.*?)"', html) == ["a--b", "a--b-1"]
     assert f'href="{PROJECT["repo_url"]}/tree/main/examples"' in html
     assert f'href="{PROJECT["repo_url"]}/blob/main/CONTRIBUTING.md#rules"' in html
-    assert re.findall(r'<abbr title="(.*?)">(.*?)<', html) == [
-        ("The term is a shard-copy.", "shard copy"),
-        ("The term is a shard-copy.", "Shard copies"),
-    ]
     index = json.loads((tmp_path / "build/site/search.json").read_text())["items"]
     (start,) = (item for item in index if item["location"] == "tutorial/")
     assert start["title"] == start["path"][-1], "the search must use the navigation's title"
@@ -114,7 +108,7 @@ def test_a_page_looks_as_on_github_and_has_tooltips(tmp_path: Path) -> None:
     ("page", "message"),
     [
         pytest.param("[a](missing.md)", "page does not exist", id="link"),
-        pytest.param("[a](reference/glossary.md#missing)", "anchor does not exist", id="anchor"),
+        pytest.param("[a](design.md#missing)", "anchor does not exist", id="anchor"),
         pytest.param("<details>\n\n[a](#b)\n\n</details>", "anchor does not exist", id="details"),
         pytest.param("Delete <pod> now.", "tutorial.md: <pod> is not closed", id="placeholder"),
         pytest.param("<details>\n**Bold**\n</details>", "raw Markdown", id="no blank line"),

@@ -3,22 +3,18 @@
 Zensical reads pages with Python-Markdown, whose dialect differs from GitHub's. For example, it ends
 a numbered list at a paragraph that is indented by three spaces, and leaves the Markdown inside
 ``<details>`` unformatted. Instead of correcting each difference, this extension replaces the parser
-by markdown-it, which follows the same specification as GitHub. It also gives the terms of the
-glossary their tooltips.
+by markdown-it, which follows the same specification as GitHub.
 """
 
 import re
 from collections import Counter
 from html.parser import HTMLParser
-from pathlib import Path
-from typing import Any
 from xml.etree.ElementTree import Element, TreeBuilder
 
 from markdown import Extension, Markdown
-from markdown.extensions.abbr import AbbrTreeprocessor
 from markdown.preprocessors import Preprocessor
 from markdown.treeprocessors import Treeprocessor
-from markdown.util import AtomicString, code_escape
+from markdown.util import code_escape
 from markdown_it import MarkdownIt
 from pygments import highlight
 from pygments.formatters import HtmlFormatter
@@ -27,13 +23,10 @@ from zensical.extensions.context import ContextPreprocessor
 
 from tests.support.pages.markdown import anchor_of
 
-GLOSSARY = "reference/glossary.md"
-
 GITHUB = MarkdownIt("gfm-like2", {"linkify": False})
 
 HEADINGS = {"h1", "h2", "h3", "h4", "h5", "h6"}
 TAGS_WITHOUT_END = {"br", "hr", "img", "input"}
-TAGS_WITHOUT_TOOLTIPS = {"a", "code", "summary", *HEADINGS}
 
 LEFTOVER_MARKDOWN = re.compile(r"`|\*\*|\]\(|\| ?:?--|\[[!^]")
 """Signs of a code span, bold text, link, table, alert or footnote that was not recognized."""
@@ -71,8 +64,7 @@ class TreeReader(HTMLParser):
             raise ValueError(
                 f"Readers would see raw Markdown. Look for a missing blank line: {data}"
             )
-        # Otherwise a term that is wrapped over two lines would get no tooltip.
-        self.builder.data(data if "pre" in self.open_tags else data.replace("\n", " "))
+        self.builder.data(data)
 
 
 def parse(page: str) -> Element:
@@ -84,51 +76,6 @@ def parse(page: str) -> Element:
 
 def text_of(element: Element) -> str:
     return "".join(element.itertext())
-
-
-def definitions(glossary: str) -> dict[str, str]:
-    """Returns, by the anchor of each term, the sentence of the glossary that defines the term."""
-    root = parse(glossary)
-    for anchor in root.iterfind(".//a[@id]"):
-        anchor.text = f"\0{anchor.get('id')}\0"
-    blocks = [*root.iter("li"), *root.iter("p")]
-    sentences = [part for block in blocks for part in re.split(r"(?<=\.) ", text_of(block))]
-    return {
-        anchor: re.sub("\0.*?\0", "", sentence).strip()
-        for sentence in sentences
-        for anchor in re.findall("\0(.*?)\0", sentence)
-    }
-
-
-def tooltips(glossary: str, anchors: list[str]) -> dict[str, str]:
-    """Returns the definition for each spelling of the terms, such as "Shard copies"."""
-    defined, spellings = definitions(glossary), {}
-    for anchor in anchors:
-        if anchor not in defined:
-            raise ValueError(f"The glossary has no term #{anchor}. Correct zensical.toml.")
-        term = anchor.replace("-", " ")
-        for words in (term, re.sub("y$", "ie", term) + "s"):
-            spellings[words] = spellings[words.capitalize()] = defined[anchor]
-    return spellings
-
-
-def add_tooltips(root: Element, spellings: dict[str, str]) -> None:
-    """Marks only a term's first use in each section, so that the page stays calm."""
-    for outer in root.iter():
-        if outer.tag in TAGS_WITHOUT_TOOLTIPS:
-            for inner in outer.iter():  # Python-Markdown leaves an AtomicString alone
-                inner.text = AtomicString(inner.text or "")
-                if inner is not outer:
-                    inner.tail = AtomicString(inner.tail or "")
-    AbbrTreeprocessor(abbrs=spellings).run(root)
-    explained = set[str]()
-    for element in root.iter():
-        if element.tag in ("h2", "h3"):
-            explained.clear()
-        elif element.tag == "abbr" and element.attrib["title"] in explained:
-            element.tag, element.attrib = "span", {}
-        elif element.tag == "abbr":
-            explained.add(element.attrib["title"])
 
 
 def add_anchors(root: Element) -> None:
@@ -179,36 +126,28 @@ class SkipParser(Preprocessor):
 class BuildTree(Treeprocessor):
     """Replaces the empty page's tree, from which Zensical then takes the table of contents."""
 
-    def __init__(self, md: Markdown, source: SkipParser, terms: list[str]) -> None:
+    def __init__(self, md: Markdown, source: SkipParser) -> None:
         super().__init__(md)
-        self.source, self.terms = source, terms
+        self.source = source
 
     def run(self, root: Element) -> Element:
         context = ContextPreprocessor.from_markdown(self.md)
         assert context
-        path, project = context.page.path, context.config
         try:
             root = parse(self.source.page)
         except ValueError as error:
-            raise ValueError(f"docs/{path}: {error}") from None
+            raise ValueError(f"docs/{context.page.path}: {error}") from None
         add_anchors(root)
         for title in root.findall("h1"):  # so that the navigation, the page and the search agree
             title[:], title.text = [], context.page.title
         style_warnings(root)
         style_code(root, self.md)
-        if path != GLOSSARY:
-            glossary = Path(project["root_dir"], project["docs_dir"], GLOSSARY).read_text()
-            add_tooltips(root, tooltips(glossary, self.terms))
         return root
 
 
 class LikeGitHub(Extension):
-    def __init__(self, **options: Any) -> None:
-        self.config = {"tooltips": [[], "The glossary's anchors of the terms that get a tooltip"]}
-        super().__init__(**options)
-
     def extendMarkdown(self, md: Markdown) -> None:  # noqa: N802
         source = SkipParser(md)
         md.preprocessors.register(source, "skip_parser", 100)
         # Under this name, it replaces the processor that would parse all text a second time.
-        md.treeprocessors.register(BuildTree(md, source, self.getConfig("tooltips")), "inline", 20)
+        md.treeprocessors.register(BuildTree(md, source), "inline", 20)

@@ -6,7 +6,7 @@
 const [LOAD, LOADED, QUERY, RESULT, FAILURE] = [0, 1, 2, 3, 4]; // the types of the search box's messages
 
 // How much a match counts, by the beginning of a page's address. Somebody who searches mostly wants to do something.
-const WEIGHTS = [["how-to/", 1], ["tutorial", 1], ["reference/glossary", 0.4], ["reference/", 0.75], ["design/", 0.4], ["", 0.7]];
+const WEIGHTS = [["how-to/", 1], ["tutorial", 1], ["reference/", 0.75], ["design", 0.4], ["", 0.7]];
 
 const STOP_WORDS = new Set(
   "a am an and are as at be by can could did do does for from has have how i if in is it me my of ok on or our should that the to was we what when where which why will with you your".split(" "),

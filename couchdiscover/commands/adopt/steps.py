@@ -2,13 +2,8 @@
 
 ``adopt`` makes volumes readable again after their nodes were renamed.
 
-A *step* is a record that describes one change (see ``engine/steps.py``). ``plan.py`` decides when
-each step is needed, and ``apply.py`` sends it.
-
-In each class, ``words`` holds the verb, the rest of the sentence and optionally the reason.
-``{0.databases:names}`` lists the step's databases, while ``{0.databases:shard map}`` counts them,
-as in "3 shard maps". ``key`` and ``subject_fields`` name the step and what it concerns in the JSON
-output. With ``completes_work``, the step's success restarts the timeout.
+``plan.py`` decides when each step is needed, and ``apply.py`` sends it. ``engine/steps.py``
+explains the class variables.
 """
 
 from msgspec.structs import replace
@@ -50,7 +45,7 @@ class StartReplications(_DatabaseStep, frozen=True):
     """Starts the replications in replicator databases that have just become readable.
 
     CouchDB does not start them by itself, because the databases were unavailable when the nodes
-    started (docs/design/moves-design.md#the-replicator).
+    started.
     """
 
     key = "start_replications"

@@ -7,5 +7,5 @@ pods that are about to be removed, and ``scale`` builds on both.
 Read ``phases.py`` first, which explains how one copy moves. ``placement.py`` chooses which copies
 move where, and ``plan.py`` decides the next steps. These three do no I/O: ``observe.py`` reads what
 they need, ``apply/`` carries out the steps, and ``command.py`` connects all of them to the engine's
-loop. docs/design/moves-design.md describes the whole design.
+loop. docs/design.md#moves has the idea and the guarantees.
 """

@@ -4,20 +4,39 @@ A *placeholder* is a made-up node name in a shard map. It never responds to a cl
 it solves two problems:
 
 * Clients would read an empty copy if the shard map listed it, but CouchDB replicates only to listed
-  nodes. So we list a *fill placeholder*, and redirect its replication to the new node
-  (docs/design/moves-design.md#the-placeholder).
+  nodes. So we list a *fill placeholder*, and redirect its replication to the new node.
 * While a range has an extra copy, requests must wait for a larger majority, but CouchDB derives the
   quorum from ``QUORUM_RANGE`` alone. If that range gets no new copy itself, we add a *quorum
-  placeholder* to it (docs/design/moves-design.md#the-quorum-of-four-copies).
+  placeholder* to it.
 
 A move *fills* a file on a *target* node from the copy on a *source* node. An *entry* is the
 ``NewCopy`` that records this in the shard map, one per range. ``with_new_copies`` adds entries,
 targets and placeholders to a map, and ``redirects_of`` returns the redirects that it then needs.
 If a redirect points at its own node, the copy first needs ``checkpoints_to_itself``.
 
-All of this relies on undocumented behaviour of CouchDB.
-docs/design/moves-design.md#undocumented-behaviour-that-it-relies-on lists that behaviour, and the
-releases that were tested. This module does no I/O.
+This module does no I/O.
+
+Moves rely on ``REDIRECTS``, ``QUORUM_RANGE`` and the following undocumented behaviour, all tested
+with CouchDB 3.3.1 and 3.5.2. For a newer release, run ``pytest -m "real and moves"`` on it. The
+paths are relative to CouchDB's src/.
+
+* A shard file is a database of its node, at ``/_node/_local/shards%2F…``, and
+  ``X-Couch-Persist: false`` keeps a setting in memory until the node restarts
+  (chttpd/src/chttpd_node.erl).
+* The indexer also builds files that no shard map lists, but pauses for 60 s if a file changes
+  during a build (ken/src/ken_server.erl).
+* A shard map may have additional fields, and nodes apply the changes of ``_dbs`` in order
+  (mem3/src/mem3_shards.erl).
+* A change of ``_purged_infos_limit`` reaches the copies even if a placeholder makes the request
+  fail (fabric/src/fabric_db_meta.erl). So we can set it while the map still records the move.
+* The checkpoints of internal replication are local documents that contain the source's sequence.
+  A purge checkpoint has a node name in ``target``, and 3.5.2 raises an error for a name that it
+  has not seen since it started (mem3/src/mem3_rep.erl).
+* A compaction keeps the purges that any checkpoint ``purge-mem3-…`` has not reached, if its
+  ``target`` is in the shard map (couch/src/couch_db.erl).
+* ``"decom": true`` in ``_nodes`` keeps new databases off a member (mem3/src/mem3.erl).
+* A session cookie is a signature of the user and a time, so we can sign one that expires after
+  seconds (couch/src/couch_httpd_auth.erl).
 """
 
 import zlib
@@ -55,7 +74,9 @@ QUORUM_RANGE = "ca58923f-ca58923f"
 """The hash (crc32) of ``_design/foo``, written as a range.
 
 CouchDB derives the quorum of a whole database from the number of copies of the range that contains
-this hash (docs/design/moves-design.md#the-quorum-of-four-copies).
+this hash (src/mem3/src/mem3.erl). If only another range moved, CouchDB would count three copies,
+and wait for just two of the moving range's four. A quorum placeholder raises the count to four, so
+all three real copies of this range must respond meanwhile.
 """
 
 

@@ -2,7 +2,7 @@
 
 A drain waits for 60 s twice. With only a countdown on the screen, the user would think that the
 first wait had started over. So we log a line when each phase begins, and put a heading such as
-"phase 2 of 5" above the progress. docs/design/moves-design.md numbers the phases in the same way.
+"phase 2 of 5" above the progress. docs/design.md#moves numbers the phases in the same way.
 
 Only one copy of a range can move at a time, so the phases can repeat in several *rounds*. Nothing
 here affects the plan.
@@ -53,9 +53,9 @@ PHASES_THAT_INCLUDE_A_WAIT = ShownPhase.RESTARTING, ShownPhase.FINISHING, ShownP
 class PhaseDisplay:
     """Shows the phases of one ``rebalance`` or ``drain``, by following its planner's decisions.
 
-    Each time it plans, the planner calls ``note_plan``, and then passes its decision, the
-    *verdict*, to ``follow``. The last phase of a drain has two parts, which the planner announces
-    itself: ``enter_last_phase`` for the wait, if one is needed, and then ``show_verification``.
+    Each time it plans, the planner calls ``note_plan``, and then passes its verdict to ``follow``.
+    The last phase of a drain has two parts, which the planner announces itself:
+    ``enter_last_phase`` for the wait, if one is needed, and then ``show_verification``.
 
     Rounds are numbered, but have no total. The moves are planned again after each observation, so a
     failed copy can add a round, and a deleted database can save one.

@@ -2,11 +2,12 @@
 
 A CouchDB request keeps using the shard map with which it began, so for a while after each edit,
 requests with the old and the new map run side by side. If one edit replaced a node with another, a
-read could therefore miss an acknowledged write (docs/design/moves-design.md#the-idea).
+read could therefore miss an acknowledged write (docs/design.md#moves).
 
 So to move a copy from D to C, a range on A, B and D first goes to A B C D, and only when the
 requests with the old map have ended, to A B C. Only one copy of a range moves at a time, so that
-the majorities of two consecutive maps always overlap.
+the majorities of two consecutive maps always overlap. The range's next move needs no wait before it
+begins: its map of four copies also contains A B C, so any two requests share one of these.
 
 In this example, D is the move's *source* and C its *target*. A move that *drops* a copy creates no
 new one: its target is a node that already stores the range. A node that is being drained is
@@ -27,8 +28,7 @@ run can continue it. The entry has no timestamp, because the clocks of two runs 
 map can reach a node long after it was written. Instead, each run measures the wait itself, from the
 moment at which it first saw the map.
 
-This module does no I/O: from an *observation* (one reading of all
-nodes), ``continue_moves`` derives *stages*, each a group of changes (*steps*) or a wait. A move's
+This module does no I/O: ``continue_moves`` derives the stages from an observation. A move's
 ``file`` stands for one range of one database, on whichever node.
 """
 

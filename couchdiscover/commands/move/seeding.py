@@ -20,7 +20,7 @@ MOST_BYTES_PER_DOCUMENT = 20_000
 
 HAS_PURGES = "its range has had purges"
 """Why such a file is never seeded. A copied file would bring its purges along, without checkpoints
-for them, and repeat them in the other copies (docs/design/moves-design.md#the-rules-of-a-seed)."""
+for them, and repeat them in the other copies."""
 
 
 def pays(file: ShardFile, info: FileInfo) -> bool:

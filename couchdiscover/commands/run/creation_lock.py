@@ -1,11 +1,13 @@
 """A lock that lets only one run create databases at a time.
 
 If two starting pods both create ``_users``, they can leave conflicting shard maps, even if both
-requests go to the same node (seen with 3.3.1).
+requests go to the same node (seen with 3.3.1). CouchDB builds a new map for each request, from the
+current second and a random choice of nodes (src/fabric/src/fabric_db_create.erl).
 
-So a run first writes an entry to the in-memory configuration of the *coordinator*, the node through
-which the others join, and holds the lock if it then finds no other entry there.
-docs/design/run-design.md#the-creation-lock explains why that suffices.
+So a run first writes an entry to the in-memory configuration of the coordinator, and holds the lock
+if it then finds no other entry there. Because each run writes before it reads, at least one of two
+competing runs sees the other and backs off. Runs that see the same cluster choose the same
+coordinator, and so compete for the same lock.
 
 The same lock, on a new node itself, keeps a late run from closing that node again after another
 run has opened it (``repair/apply/maintenance.py``).

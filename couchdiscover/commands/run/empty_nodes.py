@@ -2,7 +2,8 @@
 
 A node on a new volume can belong to a first installation or a scale-up, but it can also replace a
 lost volume, and only the other pods know which. If the pod became Ready before they have responded,
-applications would create their databases again. See docs/design/pod-start-design.md#an-empty-pod.
+applications would create their databases again. Each database would then have two shard maps when
+the other pods return, and CouchDB would hide the documents of one.
 """
 
 from couchdiscover.cluster.nodes import Node
@@ -22,8 +23,7 @@ def wait_for_earlier_cluster(observation: Observation, node: Node) -> Wait | Non
     """Holds back an empty pod while unavailable pods could hold the data of an existing cluster.
 
     If the empty pod became Ready, applications would create their databases again, which hides
-    documents (docs/design/pod-start-design.md#an-empty-pod). With ``--start-alone``, the user
-    assures us that there is no such cluster.
+    documents. With ``--start-alone``, the user assures us that there is no such cluster.
     """
     policy, topology = observation.policy, observation.topology
     if policy.start_alone or not are_all_empty(observation):

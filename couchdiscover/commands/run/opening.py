@@ -16,7 +16,7 @@ A new node must not be opened before it has joined, because some images create `
 
 A member waits only for what the responding peers have. Internal replication also works between
 closed nodes, so a cluster whose pods all start at once recovers too. See
-docs/design/pod-start-design.md#a-node-starts-closed.
+docs/design.md#a-node-starts-closed.
 """
 
 from collections.abc import Iterator

@@ -1,20 +1,7 @@
 """The steps with which ``run`` forms a cluster.
 
-A *step* is a record that describes one change to the node of its ``pod``, together with the words
-for the log (see ``engine/steps.py``). It sends nothing itself, so ``plan`` can print the same steps
-that ``run`` applies. ``plan.py`` decides when each step is needed, and ``apply.py`` sends it.
-
-Take ``AddNode("couchdb-1", "couchdb-0")`` as an example of what each class defines:
-
-* ``words`` holds the verb, the rest of the sentence and optionally the reason: "Add couchdb-1 to
-  the cluster: it joins through couchdb-0". The verb is separate because the log puts it in the past
-  tense. ``{0}`` is the step, and the format ``:names`` lists a field's items. A step whose sentence
-  varies overrides ``describe`` instead.
-* ``symptom`` is what ``check`` reports as not done: "couchdb-1 has not *joined the cluster*".
-* ``key``, ``source_field`` and ``subject_fields`` give the step's name, source pod and subjects in
-  the JSON output.
-* ``remember`` notes what later plans of this run must know, and ``warning`` is shown to the user
-  once the step has succeeded.
+Each step changes the node of its ``pod``. ``plan.py`` decides when a step is needed, and
+``apply.py`` sends it. ``engine/steps.py`` explains what each class defines.
 """
 
 from collections.abc import Sequence
@@ -56,7 +43,8 @@ class AddNode(SetupStep, frozen=True):
     """Adds a node to the coordinator's cluster.
 
     The step writes the coordinator's name into the joining node's ``_nodes`` database.
-    docs/design/how-it-works.md explains why we avoid CouchDB's own ``add_node`` action.
+    docs/design.md#why-_nodes-and-not-add_node explains why we avoid CouchDB's own ``add_node``
+    action.
     """
 
     key = "add_node"

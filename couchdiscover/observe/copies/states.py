@@ -4,16 +4,16 @@ CouchDB serves clients from a copy however far behind it is, so a pod should wai
 have caught up with their *sources*, the overlapping copies on other nodes. But verifying every copy
 would take minutes with thousands of databases. So we ask two questions:
 
-1. Is there a reason to doubt the copy? A *run* (one execution of a command) remembers the answer as
-   the copy's ``MustVerify``, or *need*, and ``must_verify_after`` says how each event changes it. A
-   copy without such a reason is not compared further.
+1. Is there a reason to doubt the copy? A run remembers the answer as the copy's ``MustVerify``, or
+   *need*, and ``must_verify_after`` says how each event changes it. A copy without such a reason is
+   not compared further.
 2. Is a doubted copy complete now? ``judge`` decides that anew after each observation. The pod waits
    while a copy is ``CopyState.INCOMPLETE`` (``commands/run/repair/plan.py``). A node in maintenance
    mode also waits while a copy is ``NOT_CHECKED`` because its source is unavailable.
 
-For example, couchdb-2 starts on an empty volume, so CouchDB must *refill* its copies from nothing.
-Each copy begins as ``DOCUMENTS_AND_SETTINGS``, and becomes ``DOCUMENTS_AFTER_REFILL`` when its
-settings are verified. It is ``COMPLETE`` once it also has the documents of couchdb-0 and couchdb-1.
+For example, couchdb-2 starts on an empty volume, so CouchDB must refill its copies. Each copy
+begins as ``DOCUMENTS_AND_SETTINGS``, and becomes ``DOCUMENTS_AFTER_REFILL`` when its settings are
+verified. It is ``COMPLETE`` once it also has the documents of couchdb-0 and couchdb-1.
 
 ``watch.py`` records the events. tests/observe/copies/test_states.py has a table for each question.
 """
@@ -156,7 +156,7 @@ def judge_caught_up(facts: Facts) -> CopyState:
     """Decides the state of a copy that has caught up with all its available sources.
 
     One readable source on an intact volume is enough. With three copies, any two together contain
-    every write that got status 201 (docs/design/pod-start-design.md#other-copies-cannot-be-read).
+    every write that got status 201.
 
     A refilled copy has lost its own writes, but is judged by the same rule. So while its second
     source is down, it can be ``COMPLETE`` without a write that only that source still has.

@@ -4,14 +4,18 @@ A small script in each pod obeys the lines that we send it, and we pass the byte
 other. They are first *staged*: written to a folder that CouchDB ignores. Only when all of them are
 verified does the target rename the files, so that CouchDB sees a whole copy or none.
 
-These rules were found on real nodes (docs/design/moves-design.md#copying-files):
+These rules were found on real nodes:
 
 * The indexes are copied before the shard file is opened. CouchDB catches up with an index that is
   older than its shard file, but never notices one that is newer.
 * Each file is read through one descriptor, so a compaction that replaces it does no harm.
 * The copy gets a new UUID. Internal replication names its checkpoints after the UUIDs, so copies
-  with the same one would share checkpoints, and skip each other's writes.
-* No file is ever replaced, and what an earlier file of that name has left is removed first.
+  with the same one would share checkpoints, and skip each other's writes. The UUID is wholly new,
+  although a sequence of ``_changes`` contains its first seven characters. Keeping those would spare
+  feeds from starting again, but make them skip rows if the range later moved back.
+* No file is ever replaced, because a node ignores a file that replaces an open one. What an earlier
+  file of that name has left is removed first, because the next compaction would trust a leftover
+  ``.compact.data``.
 """
 
 import secrets

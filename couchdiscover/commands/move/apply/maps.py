@@ -114,9 +114,9 @@ def _prepare_edits(context: MoveContext, databases: Sequence[str], change: Edit)
 def _fail_if_database_revived(context: MoveContext) -> None:
     """If an earlier edit has revived a database, deletes it again and raises CouchFailure.
 
-    Our edit of a shard map wins against a client's simultaneous deletion
-    (docs/design/moves-design.md#a-client-deletes-a-database-during-the-move). ``find_revived``
-    looks for such conflicts with the edits that this run has noted.
+    If a client deletes a database on one node while we edit its shard map on another, the two
+    revisions conflict, and CouchDB prefers the one that is not deleted. ``find_revived`` looks for
+    such conflicts with the edits that this run has noted.
     """
     # One database is enough: the failure leads to a new plan, which deletes any others.
     for shard_map in find_revived(context.readers, context.journal.maps):

@@ -3,17 +3,15 @@
 CouchDB only replicates a shard to the nodes in its shard map, but clients read from those same
 nodes, so listing the new node would expose its empty copy. Instead, we list a made-up node name,
 the *placeholder*, and use ``[mem3.redirects]`` on one existing copy, the *source*, to send its
-traffic to the new node, the *target* (docs/design/moves-design.md#the-placeholder). We call this a
-*fill*, and its two copies a *transfer*.
+traffic to the new node, the *target*. We call this a *fill*, and its two copies a *transfer*.
 
 The range's other copies also replicate to the placeholder, and need a real receiver too
 (``REDIRECTS`` in ``commands/move/internals.py`` says why). So they are redirected to the source,
 which already has the file. For example, to fill couchdb-3 from couchdb-2, we redirect the
 placeholder to couchdb-3 on couchdb-2, and to couchdb-2 on couchdb-0 and couchdb-1.
 
-A second kind of placeholder only raises the quorum
-(docs/design/moves-design.md#the-quorum-of-four-copies). The copies of its range also need a real
-receiver, so each is redirected to the next one, in a ring.
+A second kind of placeholder only raises the quorum (``QUORUM_RANGE`` in ``internals.py``). The
+copies of its range also need a real receiver, so each is redirected to the next one, in a ring.
 
 This module sets the redirects, and ``commands/move/internals.py`` decides where each one points. A
 move removes neither the redirects, which last until the node restarts, nor the checkpoints that

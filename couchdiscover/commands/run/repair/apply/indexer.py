@@ -1,8 +1,10 @@
 """Lets the background indexer of a refilled node rest, build, and return to the user's settings.
 
-CouchDB has no switch for its indexer, but two limits (src/ken/src/ken_server.erl, tested with 3.3.1
-and 3.5.2). It takes the next copy from its queue only while fewer builds run than their sum, and
-within a copy it skips no index while fewer than ``batch_channels`` run. With the defaults:
+During a refill, the indexer would skip most copies, and then ignore each for a minute. So it rests
+until the documents are there. CouchDB has no switch for its indexer, but two limits
+(src/ken/src/ken_server.erl, tested with 3.3.1 and 3.5.2). It takes the next copy from its queue
+only while fewer builds run than their sum, and within a copy it skips no index while fewer than
+``batch_channels`` run. With the defaults:
 
 | ``Indexer`` | ``batch_channels`` | ``incremental_channels`` | the indexer                      |
 |-------------|-------------------:|-------------------------:|----------------------------------|
@@ -12,7 +14,7 @@ within a copy it skips no index while fewer than ``batch_channels`` run. With th
 
 All values are only in the node's memory, so a restart restores the user's. So can any run, because
 we first note the user's values on the node. The notes are never deleted, since another run could be
-about to replace a value. See docs/design/pod-start-design.md#waiting-for-indexes.
+about to replace a value.
 """
 
 from couchdiscover.cluster.nodes import ALL_CHANNELS, UNSET, Indexer

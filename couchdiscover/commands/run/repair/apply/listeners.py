@@ -4,8 +4,15 @@ Neither looks up its shard copies again when a shard map is edited, so users cou
 databases, and replications might not start. We therefore restart ``couch_peruser``, and wake the
 replicator with a write.
 
-docs/design/moves-design.md#parts-of-couchdb-that-remember-their-copies explains this behaviour. The
-functions raise CouchFailure if a request fails.
+``couch_peruser`` watches the copies of ``_users`` that its node stored when a node last came or
+went. The replicator watches the copies that were in the shard map when its node started, and the
+files that have had a write since (src/couch/src/couch_multidb_changes.erl).
+
+The cache of users and continuous ``_changes`` feeds also keep listening to their first copies
+(src/chttpd/src/chttpd_auth_cache.erl, src/fabric/src/fabric_db_update_listener.erl), so changes can
+arrive only with their heartbeat. We leave that, because CouchDB can be as late after any restart.
+
+The functions raise CouchFailure if a request fails.
 """
 
 import secrets
@@ -58,7 +65,7 @@ def restart_peruser(writer: NodeWriter) -> None:
 def wake_replicators(readers: Readers, copies: Iterable[Copy]) -> None:
     """Makes the nodes start the replications in these copies. Ignores non-replicator databases.
 
-    A node reads a new copy only after a write to it (docs/design/moves-design.md#the-replicator).
+    A node reads a new copy only after a write to it.
     """
     wake_copies(readers, (copy for copy in copies if is_replicator(copy.file.database)))
 
