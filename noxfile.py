@@ -242,7 +242,7 @@ def _test_on_cluster(session: nox.Session, arguments: list[str]) -> None:
 
 @nox.session
 def pages(session: nox.Session) -> None:
-    """Updates the generated parts of the pages: pictures, options, values and links to code."""
+    """Updates the generated parts of the pages: pictures, options and values."""
     install_project(session)
     for module in sorted(ROOT.glob("tools/pages/*.py")):
         session.run("python", "-m", f"tools.pages.{module.stem}", env={"PYTHONPATH": str(ROOT)})

@@ -19,22 +19,61 @@ from tests.support.running.many_databases import Work
 HERE = Path(__file__).parent
 SIZES = (1, 3, 10, 100, 1000)
 
+PARTS_HELP = """\
+usual parts, which also use real nodes if COUCHDB_HOME is set:
+  start-up          the program's start, and an idle run
+  finish, peers     forming a cluster, compared with by_hand.py and the official chart's Job
+  reaction          the rate of requests to an unavailable node
+  requests, scale   requests and time by the number of nodes
+  adopt, moving     adopt, and a second copy of a database, compared with the work by hand
+  size              the size of an installation; needs a package index
+
+long parts on simulated nodes, with the default of --size:
+  many-simulated    memory of run and check [100000 databases]
+  many-adopt, many-drain, many-rebalance
+                    memory, and the sum of all waits [20000 databases]
+  checkpoints       memory of a refill and a drain [checkpoints of 10000 devices]
+
+long parts that need COUCHDB_HOME:
+  refill            a lost volume, while a client reads views [1500 databases]
+  refill-indexes    a lost volume, until two indexes are built [30000 documents]
+  refill-designs    the same with many indexes [30 design documents]
+  refill-databases  the same with small databases [300 databases]
+  catch-up          a restart that has missed writes in 5 percent of them [2000 databases]
+  catch-up-hard     the same with a writer, with a backlog, and with 0.5 percent
+  scale-views       three nodes to five and back, under load [10 databases]
+  scale-large       three nodes to four [300000 documents]
+  drain-indexes     a drain of one of four nodes [600 databases]
+  copy-files        the first phase of a move, with and without --copy-files [240000 documents]
+  purges            the first phase of a move, with and without purges [240000 documents]
+
+long parts that need a cluster, so put `python -m tests.e2e.cluster` before the command:
+  charts            an installation, an upgrade, a replaced pod and a changed setting
+  copy-files-chart  the chart's join hook, with and without copyFiles [100000 documents]
+
+Long parts run only if --only names them. A missed goal fails no test.
+The results are in docs/reference/figures.md.
+"""
+
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the benchmarks. Returns 0 for any results."""
-    parser = argparse.ArgumentParser(prog="python -m tests.benchmarks", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.benchmarks",
+        description=__doc__,
+        epilog=PARTS_HELP,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--runs", type=int, default=7, help="runs of each case [7]")
     parser.add_argument("--nodes", type=int, default=1000, help="nodes for the part scale [1000]")
     parser.add_argument("--databases", type=int, default=300, help="databases for adopt [300]")
     parser.add_argument("--documents", type=int, default=50_000, help="documents to move [50000]")
-    parser.add_argument("--size", type=int, help="databases in the long parts [as in the README]")
-    against_help = "checkout of another version, for the parts with very many databases"
+    parser.add_argument("--size", type=int, help="the size of a long part [see below]")
+    against_help = "compare a long part with the program in this checkout"
     parser.add_argument("--against", type=Path, metavar="FOLDER", help=against_help)
     official_help = "folder of the official chart, for the part charts"
     parser.add_argument("--official", type=Path, metavar="FOLDER", help=official_help)
-    cache_help = (
-        "keep the volumes of the parts copy-files and purges in this folder, and reuse them"
-    )
+    cache_help = "reuse the data of copy-files and purges; empty it for another CouchDB"
     parser.add_argument("--cache", type=Path, metavar="FOLDER", help=cache_help)
     parser.add_argument(
         "--only", action="append", metavar="PART", help="run only this part; repeatable"

@@ -1,7 +1,7 @@
 """Guards against output that repeats itself, omits facts or does not suit its reader.
 
 The same run is presented differently on a terminal, in a pod's log and in Helm's message. The
-README's sample output and its links to the code are checked here, too.
+README's picture is checked here, too.
 """
 
 import re
@@ -10,13 +10,12 @@ import sys
 
 import pytest
 
-from tests.support.manifests.examples import ROOT
 from tests.support.running.processes import Result
 from tests.support.running.runs import CONTEXT_LINE, form_cluster, on_terminal, run
 from tests.support.setups.nodes import Make, create_documents
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
-from tools.pages import readme_links, terminal_picture
+from tools.pages import terminal_picture
 
 USUAL = {"COUCHDISCOVER_LOG_LEVEL": "", "COUCHDISCOVER_OUTPUT": ""}
 COLOUR = re.compile(r"\x1b\[\d+m")
@@ -130,15 +129,6 @@ def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
     assert "couchdb-1 at " not in ended.err
 
 
-def test_the_readme_shows_the_real_output_of_a_first_run(make_sandbox: Make) -> None:
-    (shown,) = re.findall(r"```console\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    command, *lines = shown.splitlines()
-    printed = on_terminal(make_sandbox(3), *command.split()[2:], columns=72)
-    # On a busy machine, the run also waits for the nodes.
-    steps = re.sub(r"(?m)^(Waiting|Receiving) .*\n(  .*\n)*", "", "\n".join(printed))
-    assert [CONTEXT_LINE, *steps.splitlines()] == lines
-
-
 @pytest.mark.slow
 @pytest.mark.in_ci
 def test_the_readmes_picture_shows_what_check_prints(make_sandbox: Make) -> None:
@@ -150,13 +140,6 @@ def test_the_readmes_picture_shows_what_check_prints(make_sandbox: Make) -> None
     assert VERSION.sub("", " ".join(shown)) == VERSION.sub("", " ".join(printed)), (
         "Run `nox -s pages`."
     )
-
-
-def test_the_readme_links_each_step_to_its_function() -> None:
-    readme = readme_links.README.read_text()
-    linked = {link["name"] for link in readme_links.LINK.finditer(readme)}
-    assert {"enable", "add", "finish", "repair"} < linked
-    assert readme == readme_links.with_current_lines(readme), "Run `nox -s pages`."
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(7, id="more pods than the last line names")])

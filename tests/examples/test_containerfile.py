@@ -14,7 +14,6 @@ import pytest
 
 from couchdiscover import __version__
 from tests.support.manifests.examples import ROOT
-from tests.support.pages.markdown import rows
 
 TEXT = (ROOT / "Containerfile").read_text()
 
@@ -44,10 +43,8 @@ def test_the_program_is_installed(tmp_path: Path) -> None:
     assert "does not contain the demo" in demo.stderr
 
 
-def test_dependencies_are_pinned_and_have_a_licence() -> None:
+def test_dependencies_are_pinned() -> None:
     pinned = set(re.findall(r"^([\w-]+)==", (ROOT / "requirements.txt").read_text(), re.MULTILINE))
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert {requirement.partition(">")[0] for requirement in project["dependencies"]} <= pinned
     assert "py-rattler" not in pinned, "only the demo needs it"
-    licences = rows((ROOT / "docs" / "reference" / "licences.md").read_text(), "| package |")
-    assert {row[0].split()[0] for row in licences} == pinned

@@ -1,6 +1,14 @@
 """Restarts, kills, frozen nodes, lost volumes and scale-ups on real nodes, while clients write.
 
-tests/README.md describes what is checked, under "Bad days on real nodes".
+The simulator shows only the faults that it models, so these histories run on real nodes:
+
+* Each command must exit with 0. One that times out may be repeated twice.
+* No listing or view through a Ready pod may lack a write that was acknowledged over 10 s earlier.
+* A pod that becomes Ready must have each write that was acknowledged before its ``run`` began.
+* After each day, all copies must get all acknowledged writes. At the end, they must be identical,
+  ``check`` must report no problem, and sessions must work on all nodes.
+
+Slowed replication keeps a pod that became Ready too early from catching up before it is checked.
 """
 
 from dataclasses import replace
