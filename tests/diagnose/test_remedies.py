@@ -1,4 +1,4 @@
-"""Guards against remedies in docs/reference/problems.md that lose data when they are pasted.
+"""Guards against remedies in problems.md and repairs.md that lose data when they are pasted.
 
 Each test runs the page's own commands on real nodes, and then reads the data. Where a destructive
 command depends on an earlier one, the test first lets that earlier command fail.
@@ -44,6 +44,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 PAGE = "docs/reference/problems.md"
+REPAIRS = "docs/how-to/repairs.md"
 SCALING = ROOT / "docs/how-to/moving-data.md"
 CREATE_DATABASE = "database=DATABASE"
 REPLICATE = 'curl_at "$TO/_replicate"'
@@ -97,14 +98,14 @@ def delete_newest_revision(operator: Operator, pod: str, database: str) -> list[
 
 
 def save_and_delete_file(sandbox: Sandbox, pod: str, path: str, database: str) -> None:
-    """Follows docs/how-to/shard-files.md."""
+    """Follows docs/how-to/repairs.md."""
     file = OldFile(sandbox, pod, path, database)
     pasted = paste(sandbox, file.begin + file.save() + file.delete)
     assert pasted.code == 0, pasted.out
 
 
 @pytest.mark.in_ci
-@pytest.mark.runs(PAGE, CREATE_DATABASE, REPLICATE)
+@pytest.mark.runs(REPAIRS, CREATE_DATABASE, REPLICATE)
 def test_two_clusters_are_merged(real_sandbox: Make, tmp_path: Path) -> None:
     sandbox = real_sandbox(2)
     operator = Operator(sandbox, tmp_path)
@@ -142,7 +143,7 @@ def test_two_clusters_are_merged(real_sandbox: Make, tmp_path: Path) -> None:
     assert read_as_ann(sandbox, SECOND, "/notes/first") == 200
 
 
-@pytest.mark.runs(PAGE, DELETE_MEMBER)
+@pytest.mark.runs(REPAIRS, DELETE_MEMBER)
 def test_only_a_member_that_is_not_connected_is_deleted(real_sandbox: Make, tmp_path: Path) -> None:
     sandbox = real_sandbox(2)
     operator = Operator(sandbox, tmp_path)
@@ -164,9 +165,8 @@ def test_only_a_member_that_is_not_connected_is_deleted(real_sandbox: Make, tmp_
     assert_readable(sandbox, {("orders", "first")})
 
 
-@pytest.mark.runs(
-    PAGE, SELECT_CLUSTER, CHECK, END_MAINTENANCE, ENABLE_PERUSER, SET_SECURITY, SET_ZONE
-)
+@pytest.mark.runs(REPAIRS, SELECT_CLUSTER)
+@pytest.mark.runs(PAGE, CHECK, END_MAINTENANCE, ENABLE_PERUSER, SET_SECURITY, SET_ZONE)
 def test_settings_are_overwritten(real_sandbox: Make, tmp_path: Path) -> None:
     sandbox = make_cluster(real_sandbox, 2)
     operator = Operator(sandbox, tmp_path)
@@ -196,7 +196,7 @@ def test_settings_are_overwritten(real_sandbox: Make, tmp_path: Path) -> None:
 
     assert "zone_missing" not in run(sandbox, "check", "--wait").expect(0).problems
     operator.paste(CHECK)
-    select = filled_in(block_of(ROOT / PAGE, SELECT_CLUSTER), {"STATEFULSET": "couchdb"})
+    select = filled_in(block_of(ROOT / REPAIRS, SELECT_CLUSTER), {"STATEFULSET": "couchdb"})
     operator.type(f"export COUCHDISCOVER_STATEFULSET=other\n{select}couchdiscover check")
     assert operator.kubectl_calls == ["config set-context --current --namespace=NAMESPACE"]
     assert {read_as_ann(sandbox, pod, "/orders/first") for pod in sandbox.pods} == {200}
@@ -253,7 +253,7 @@ def test_a_loss_is_accepted(real_sandbox: Make, tmp_path: Path) -> None:
 
 
 @pytest.mark.in_ci
-@pytest.mark.runs(PAGE, LIST_REVISIONS, DELETE_REVISION)
+@pytest.mark.runs(REPAIRS, LIST_REVISIONS, DELETE_REVISION)
 def test_databases_that_were_created_again_on_an_empty_node(
     real_sandbox: Make, tmp_path: Path
 ) -> None:

@@ -14,7 +14,7 @@ from tests.support.manifests.examples import OUR_IMAGE
 from tests.support.pages.guide_reader import Reader
 from tests.support.waiting import wait_until
 
-PROBLEMS = "docs/reference/problems.md"
+REPAIRS = "docs/how-to/repairs.md"
 TROUBLESHOOTING = "docs/how-to/troubleshooting.md"
 POD_START = "docs/reference/pod-start.md"
 RESTORE = "docs/how-to/restore.md"
@@ -48,7 +48,7 @@ def manifest(namespace: Namespace, policy: str, *operations: tuple[str, str, obj
 
 
 @pytest.mark.runs(TROUBLESHOOTING, LIST_PODS, READ_LOG, CHECK, WAIT, CREATE_UUID)
-@pytest.mark.runs(PROBLEMS, DEFINE_COUCH, CALL_COUCH)
+@pytest.mark.runs(REPAIRS, DEFINE_COUCH, CALL_COUCH)
 @pytest.mark.runs(POD_START, REPLACE_STATEFULSET)
 def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     namespace: Namespace, reader: Reader
@@ -65,7 +65,7 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     namespace.kubectl("apply", "--filename=-", text=changed)
 
     node = namespace.ask(FIRST, "/_node/_local")
-    reader.follow(PROBLEMS, DEFINE_COUCH)
+    reader.follow(REPAIRS, DEFINE_COUCH)
     recreate_the_uuid(reader)
 
     # The second pod stops at the same moment, so that the first waits for it in vain.
@@ -77,7 +77,7 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     assert "could have a cluster" in reader.follow(TROUBLESHOOTING, READ_LOG)
     with pytest.raises(AssertionError, match="Pending"):
         namespace.kubectl("port-forward", FIRST, ":5984")
-    membership = json.loads(reader.follow(PROBLEMS, CALL_COUCH))
+    membership = json.loads(reader.follow(REPAIRS, CALL_COUCH))
     assert membership["all_nodes"] == [node["name"]]
 
     Path("couchdb.yaml").write_text("a mistake")
@@ -119,10 +119,10 @@ def correct_unreachable_names(reader: Reader) -> None:
     assert namespace.ask(FIRST, "/orders/first", "PUT", {"amount": 1})["ok"]
 
     uids = namespace.uids(FIRST, SECOND)
-    reader.filling_in(POD="couchdb-{0,1,without-pvc}").fail(PROBLEMS, RESTART)
+    reader.filling_in(POD="couchdb-{0,1,without-pvc}").fail(REPAIRS, RESTART)
     assert namespace.uids(FIRST, SECOND) == uids
     apply_with_node_name(namespace, RIGHT_HOST)
-    reader.filling_in(POD=BOTH).follow(PROBLEMS, RESTART)
+    reader.filling_in(POD=BOTH).follow(REPAIRS, RESTART)
     wait_for_problem(namespace, SECOND, "adopt")
 
     job = Path("examples/restore/couchdiscover.yaml").read_text().replace("=hold", "=start")
@@ -142,8 +142,8 @@ def undo_a_changed_name(reader: Reader) -> None:
     wait_for_problem(namespace, SECOND, "#node_name_changed")
     reader = reader.filling_in(NAME=f"{SECOND}.couchdb.{namespace.name}.svc")
     apply_with_node_name(namespace, RIGHT_HOST)
-    reader.filling_in(POD=SECOND).follow(PROBLEMS, RESTART)
-    reader.filling_in(POD=FIRST).follow(PROBLEMS, "pod=POD member=")
+    reader.filling_in(POD=SECOND).follow(REPAIRS, RESTART)
+    reader.filling_in(POD=FIRST).follow(REPAIRS, "pod=POD member=")
     assert namespace.uids(FIRST) == uids
 
 
@@ -154,7 +154,7 @@ def remove_the_setting_for_one_copy(reader: Reader) -> None:
     def restart_with(ini: str) -> None:
         data = json.dumps({"data": {"uuid.ini": ini}})
         namespace.kubectl("patch", "configmap/couchdb-uuid", f"--patch={data}")
-        reader.filling_in(POD=BOTH).follow(PROBLEMS, RESTART)
+        reader.filling_in(POD=BOTH).follow(REPAIRS, RESTART)
 
     restart_with(f"{right}\n[cluster]\nn = 1\n")
     wait_for_problem(namespace, FIRST, "configured to run alone")
@@ -162,15 +162,15 @@ def remove_the_setting_for_one_copy(reader: Reader) -> None:
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.runs(PROBLEMS, RESTART, WAIT_AND_READ)
+@pytest.mark.runs(REPAIRS, RESTART, WAIT_AND_READ)
 @pytest.mark.runs(RESTORE, ADOPT_IN_A_JOB)
 def test_remedies_that_restart_pods_keep_the_data(namespace: Namespace, reader: Reader) -> None:
     reader.variables["COUCHDISCOVER_STATEFULSET"] = "couchdb"
-    reader.follow(PROBLEMS, DEFINE_COUCH)
+    reader.follow(REPAIRS, DEFINE_COUCH)
     namespace.create_credentials()
     for remedy in (correct_unreachable_names, undo_a_changed_name, remove_the_setting_for_one_copy):
         remedy(reader)
-        output = reader.filling_in(DATABASE="orders").follow(PROBLEMS, WAIT_AND_READ)
+        output = reader.filling_in(DATABASE="orders").follow(REPAIRS, WAIT_AND_READ)
         assert '"doc_count":1,' in output
         assert [namespace.count_own_documents(pod, "orders") for pod in (FIRST, SECOND)] == [1, 1]
         namespace.assert_ready(2)

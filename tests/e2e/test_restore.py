@@ -47,6 +47,7 @@ DELETE_CLONE = "if kubectl get namespace"
 PRINT_PASSWORD = 'kubectl --namespace "${NAMESPACE:?}" get'
 
 PROBLEMS = "docs/reference/problems.md"
+REPAIRS = "docs/how-to/repairs.md"
 RESTART = "kubectl get pvc"
 SCALE_WITH_HELM = "kubectl get statefulset db-couchdb"
 
@@ -65,7 +66,7 @@ def reader(
     namespace = reader.namespace
     monkeypatch.chdir("examples/restore")
     clone = f"{namespace.name}-copy"
-    reader.follow(PROBLEMS, "couch() {")
+    reader.follow(REPAIRS, "couch() {")
     with snapshot_api(namespace):
         driver = (
             f"env PYTHONPATH={ROOT} {sys.executable} -m tests.support.cluster.snapshots {tmp_path}"
@@ -241,7 +242,7 @@ def rename_the_node_and_delete(reader: Reader, clone: Namespace) -> None:
     clone.kubectl("set", "env", "statefulset/couchdb", f"NODENAME={host}")
     in_clone = reader.filling_in(POD="couchdb-0")
     in_clone.replacements = {"kubectl ": f"kubectl --namespace={clone.name} "}
-    in_clone.follow(PROBLEMS, RESTART)
+    in_clone.follow(REPAIRS, RESTART)
     reader.follow(PAGE, ADOPT_NAMES, **names)
     assert clone.ask("couchdb-0", "/_node/_local")["name"] == f"couchdb@{host}"
     assert clone.ask("couchdb-0", "/orders")["doc_count"] == 20

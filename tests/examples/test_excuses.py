@@ -19,5 +19,5 @@ def test_an_excuse_is_a_documented_limit(limit: Limit) -> None:
 @pytest.mark.parametrize("excuse", Excuse, ids=lambda excuse: excuse.name)
 def test_an_excuse_is_a_line_of_our_pages(excuse: Excuse) -> None:
     pages = ["reference/limits.md", "reference/scaling-reference.md"]
-    pages += ["how-to/moving-data.md", "how-to/restore.md", "how-to/shard-files.md"]
+    pages += ["how-to/moving-data.md", "how-to/restore.md", "how-to/repairs.md"]
     assert any(excuse.value in (ROOT / "docs" / page).read_text() for page in pages)

@@ -35,7 +35,7 @@ def test_no_step_after_a_rollback_leads_to_a_read() -> None:
     ("link", "reader"),
     [
         ("how-to/restore.md#take-snapshots", "restore.md#verify-the-result"),
-        ("reference/problems.md#restarting-pods", "problems.md#restarting-pods"),
+        ("how-to/repairs.md#restarting-pods", "repairs.md#restarting-pods"),
     ],
     ids=["snapshots", "restart"],
 )

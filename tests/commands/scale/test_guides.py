@@ -25,7 +25,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 GUIDE = "docs/how-to/moving-data.md"
-SHARD_FILES = "docs/how-to/shard-files.md"
+SHARD_FILES = "docs/how-to/repairs.md"
 REFERENCE = "docs/reference/scaling-reference.md"
 FIRST, SECOND = "couchdb-0", "couchdb-1"
 DOCUMENTS = 40

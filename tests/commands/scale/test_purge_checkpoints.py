@@ -16,7 +16,7 @@ from couchdiscover.commands.run.repair.apply import purge_checkpoints
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.checks.guard import Guard
 from tests.support.pages.blocks import block_of
-from tests.support.pages.remedies import PROBLEMS, Operator, filled_in
+from tests.support.pages.remedies import REPAIRS, Operator, filled_in
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod
 from tests.support.setups.move_trouble import dies_when_copies_are_named
@@ -25,7 +25,7 @@ from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
 
 FIRST, DRAINED = "couchdb-0", "couchdb-3"
-PAGE = "docs/reference/problems.md"
+PAGE = "docs/how-to/repairs.md"
 LIST = "pod=POD\ncheckpoints="
 DELETE = "while read"
 PROBLEM = "purge_checkpoints_outdated"
@@ -290,7 +290,7 @@ def test_the_checks_object_if_the_checkpoints_stay(
 
 def list_checkpoints(operator: Operator, pod: str = FIRST) -> list[str]:
     """Runs the page's listing, and returns the former node of each checkpoint."""
-    lines = operator.type(filled_in(block_of(PROBLEMS, LIST), {"POD": pod})).splitlines()
+    lines = operator.type(filled_in(block_of(REPAIRS, LIST), {"POD": pod})).splitlines()
     return [line.split()[0] for line in lines]
 
 

@@ -1,4 +1,4 @@
-"""Fills a test's values into the recipe of docs/how-to/shard-files.md."""
+"""Fills a test's values into the recipe of docs/how-to/repairs.md."""
 
 from dataclasses import dataclass
 
@@ -6,7 +6,7 @@ from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.setups.sandbox import Sandbox
 
-PAGE = ROOT / "docs" / "how-to" / "shard-files.md"
+PAGE = ROOT / "docs" / "how-to" / "repairs.md"
 
 
 @dataclass

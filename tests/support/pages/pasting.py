@@ -21,7 +21,7 @@ couch() {
   curl -fsS --user "$LOGIN" -H 'Content-Type: application/json' "$ADDRESS$2" "${@:3}"
 }
 """
-"""Stands in for the function of docs/reference/problems.md, and uses the first pod."""
+"""Stands in for the function of docs/how-to/repairs.md, and uses the first pod."""
 
 
 @dataclass

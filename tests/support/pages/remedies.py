@@ -1,4 +1,4 @@
-"""Lets a test paste the commands of docs/reference/problems.md into a shell beside a sandbox.
+"""Lets a test paste the commands of problems.md and repairs.md into a shell beside a sandbox.
 
 A sandbox has no containers, so kubectl is a stand-in: ``kubectl exec`` runs its command on this
 machine, where curl's configuration redirects localhost:5984 to the pod's node. Any other call of
@@ -15,11 +15,12 @@ from typing import Any
 from couchdiscover_sandbox.real import RealNode
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
-from tests.support.pages.blocks import block_of, filled_in
+from tests.support.pages.blocks import block_of, blocks_named, filled_in
 from tests.support.pages.shell import Shell
 from tests.support.setups.sandbox import Sandbox
 
 PROBLEMS = ROOT / "docs/reference/problems.md"
+REPAIRS = ROOT / "docs/how-to/repairs.md"
 
 STAND_INS = f"""
 set -u
@@ -51,9 +52,10 @@ class Operator:
         self._shell = Shell(self.folder, prelude=STAND_INS)
 
     def paste(self, start: str, **values: str) -> list[Any]:
-        """Runs the block of problems.md that begins with ``start``, and returns CouchDB's
+        """Runs the block of either page that begins with ``start``, and returns CouchDB's
         responses. Raises CalledProcessError if a line fails."""
-        block = filled_in(block_of(PROBLEMS, start), values)
+        (page,) = (page for page in (PROBLEMS, REPAIRS) if blocks_named(page.read_text(), start))
+        block = filled_in(block_of(page, start), values)
         if "POD" in values and isinstance(node := self.sandbox.nodes[values["POD"]], RealNode):
             block = block.replace("/opt/couchdb/data", str(node.data))
         return json_values(self.type(block))
@@ -67,7 +69,7 @@ class Operator:
         login = self.sandbox.deployment
         variables = {"COUCHDB_USER": login.user, "COUCHDB_PASSWORD": login.password}
         variables |= self.sandbox.environment() | {"no_proxy": "*"}
-        couch = block_of(PROBLEMS, "couch() {")
+        couch = block_of(REPAIRS, "couch() {")
         return self._shell.paste(couch + commands, **variables).check()
 
     @property
@@ -84,7 +86,7 @@ def copy_database(name: str, source: tuple[Namespace, str], target: tuple[Namesp
         login = namespace.bash(pod, 'printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD"')
         return f"http://{login}@{namespace.get('pod', pod)['status']['podIP']}:5984"
 
-    blocks = "".join(block_of(PROBLEMS, start) for start in ("database=", "curl"))
+    blocks = "".join(block_of(REPAIRS, start) for start in ("database=", "curl"))
     script = (
         f"FROM={address(*source)} TO={address(*target)}\n{filled_in(blocks, {'DATABASE': name})}"
     )

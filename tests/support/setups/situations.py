@@ -196,7 +196,7 @@ def read_database(sandbox: Sandbox, pod: str, database: str) -> dict[str, object
 
 
 def imitate_copy(sandbox: Sandbox, database: str, content: dict[str, object]) -> None:
-    """Stands for "Copying a database" in problems.md, because simulated nodes have no replicator.
+    """Stands for "Copying a database" in repairs.md, because simulated nodes have no replicator.
 
     tests/diagnose/test_remedies.py runs the page's commands on real nodes.
     """

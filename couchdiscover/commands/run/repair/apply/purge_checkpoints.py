@@ -4,7 +4,7 @@ A *purge checkpoint* is a local document in a shard file. It records how many pu
 exchanged with another copy, and has a node name in its field ``target``. If a node has not seen
 that name since it started, CouchDB 3.5.2 can neither replicate nor compact the file
 (``verify_checkpoint_shard`` in src/mem3/src/mem3_rep.erl). See
-docs/reference/problems.md#purge-checkpoints-of-a-former-node.
+docs/how-to/repairs.md#purge-checkpoints-of-a-former-node.
 
 A node reads the names in ``_nodes`` when it starts, so a checkpoint is harmless while its target is
 a member. Therefore we correct the checkpoints first, and remove the member afterwards. If the run
