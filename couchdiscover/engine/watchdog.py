@@ -16,7 +16,7 @@ A step that fails again and again must not keep the command alive with the waits
 after a failure, we ignore all waits within steps, until ``begin_new_work`` is called, normally
 because a step with ``completes_work`` has succeeded.
 
-Only this module moves the deadline. docs/reference/timeouts.md lists what counts as progress.
+Only this module moves the deadline. docs/reference/options.md#timeouts is the users' summary.
 """
 
 import math

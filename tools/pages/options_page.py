@@ -5,6 +5,7 @@
 
 import re
 from collections import defaultdict
+from collections.abc import Iterable
 from enum import Enum
 from pathlib import Path
 
@@ -15,7 +16,6 @@ from couchdiscover.cli.app import app
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "options.md"
 BLOCK = re.compile(r"(?<=writes these tables. -->\n).*?(?=<!-- End -->)", re.DOTALL)
-HEAD = "| option | commands | meaning | default |\n|---|---|---|---|\n"
 
 
 def draw() -> str:
@@ -34,11 +34,22 @@ def draw() -> str:
             groups[option.rich_help_panel or "Usual options"].setdefault(cells, []).append(name)
     text = ""
     for group, rows in groups.items():
-        text += f"\n## {group}\n\n{HEAD}"
-        for (usage, meaning, default), names in rows.items():
-            used_by = "all" if len(names) == len(commands) else ", ".join(names)
-            text += f"| {usage} | {used_by} | {meaning} | {default} |\n"
+        table = [["option", "commands", "meaning", "default"]]
+        table += [[row[0], _used_by(names, commands), *row[1:]] for row, names in rows.items()]
+        if all(row[1] == "all" for row in table[1:]):
+            table = [[usage, *rest] for usage, _, *rest in table]
+        head, *lines = (f"| {' | '.join(row)} |\n" for row in table)
+        text += f"\n## {group}\n\n"
+        text += head + "|---" * len(table[0]) + "|\n" + "".join(lines)
     return f"{text}\n"
+
+
+def _used_by(names: list[str], commands: Iterable[str]) -> str:
+    """Lists the commands that have an option, or those that lack it if they are much fewer."""
+    others = [name for name in commands if name not in names]
+    if not others:
+        return "all"
+    return f"all except {', '.join(others)}" if 2 * len(others) < len(names) else ", ".join(names)
 
 
 def _usage(option: TyperOption) -> str:
