@@ -1,4 +1,4 @@
-# The defaults fit the official CouchDB chart in the same release. docs/how-to/own-chart.md says what the hooks do.
+# The defaults fit the official CouchDB chart in the same release. docs/how-to/existing-cluster.md shows how to use it.
 # Such paths are in https://github.com/your.account/couchdiscover.
 
 # The image of couchdiscover, and how it is pulled. See docs/how-to/install.md#build-the-images.
@@ -29,10 +29,8 @@ copyFiles: false
 # By default, the drain hook cancels the drain of each pod that stays, so you can undo a scale-down that failed halfway
 # by upgrading with the old size. Set this to true if such pods should stay drained.
 keepDrains: false
-# The next two values override a refusal of the drain hook, which runs before an upgrade. Set them for one upgrade
-# only, and remember that `--reuse-values` would keep them.
-#
-# Lets new pods start with the volumes of earlier pods. Keep clients away until these pods have joined.
+# Lets new pods start with the volumes of earlier pods. Keep clients away until these pods have joined. Set this and
+# removeUnread for one upgrade only, and remember that `--reuse-values` would keep them.
 reuseClaims: false
 # Pods that a scale-down may remove without checking what they store, for example because they will never start again.
 # Documents that only these pods store are left behind. This has no effect on a member that is still connected.
@@ -45,9 +43,8 @@ timeout: 5m
 # More variables for couchdiscover, such as COUCHDISCOVER_ENSURE_DB. See docs/reference/options.md.
 env: []
 
-# When a CouchDB container restarts, settings that all nodes must share, such as the administrator's password hash, can
-# diverge. The CronJob repairs them. If it is not enabled, it is suspended, and
-# only serves as a template for manual runs: see docs/how-to/install.md#in-a-job.
+# The CronJob repairs settings that differ between the nodes after a restart. If it is not enabled, it only serves as a
+# template for manual runs: see docs/how-to/install.md#in-a-job.
 cronJob:
   enabled: false
   schedule: "*/10 * * * *"
@@ -60,8 +57,7 @@ resources:
   limits:
     memory: 128Mi
 # The resources of the drain and join hooks, which move data. They are merged into `resources`, and take precedence
-# where both set a number. Moves need 45 MiB, plus 4 MiB for each 1,000 databases. For 100,000 databases, use
-# {requests: {memory: 128Mi}, limits: {memory: 512Mi}}.
+# where both set a number. For 100,000 databases, use {requests: {memory: 128Mi}, limits: {memory: 512Mi}}.
 #
 # The default is left to the parent chart, because a new default in a dependency would also affect upgrades with
 # `--reuse-values`.

@@ -1,4 +1,4 @@
-# An example for those who have a parent chart: see docs/how-to/own-chart.md. For a new cluster, use
+# An example for those who have a parent chart: see docs/how-to/existing-cluster.md. For a new cluster, use
 # ../../charts/couchdb-cluster.
 
 couchdiscover:

@@ -1,4 +1,4 @@
-"""Follows steps 1 to 3 of docs/how-to/existing-cluster.md with a release of the official chart."""
+"""Follows docs/how-to/existing-cluster.md with a release of the official chart."""
 
 import json
 from pathlib import Path

@@ -18,15 +18,14 @@ from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/how-to/helm.md"
 VOLUMES = "docs/how-to/volumes.md"
+SCALING = "docs/how-to/moving-data.md"
 INSTALLING = "docs/how-to/install.md"
 FIRST = "db-couchdb-0"
 
 INSTALL = "helm upgrade --install db charts/couchdb-cluster --wait"
 SCALE_UP = "helm upgrade db charts/couchdb-cluster --set replicas=4"
 SCALE_DOWN = "helm upgrade db charts/couchdb-cluster --set replicas=3"
-JOIN_LOG = "kubectl logs --follow job/db-couchdiscover-after"
-DRAIN_LOG = "kubectl logs --follow job/db-couchdiscover-before"
-PRUNE = "couchdiscover volume prune"
+PRUNE = "couchdiscover volume prune --statefulset"
 SET = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h \\\n  --set config"
 REMOVE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
 FORCE = "helm upgrade db charts/couchdb-cluster --force-conflicts"
@@ -66,20 +65,26 @@ def live_names(namespace: Namespace, kinds: str) -> set[str]:
     return {metadata["name"] for metadata in found if "deletionTimestamp" not in metadata}
 
 
-@pytest.mark.runs(PAGE, INSTALL, SCALE_UP, JOIN_LOG, SCALE_DOWN, DRAIN_LOG, PRUNE)
+def log_of_hook(namespace: Namespace, hook: str) -> str:
+    return namespace.kubectl("logs", f"job/db-couchdiscover-{hook}")
+
+
+@pytest.mark.runs(PAGE, INSTALL)
+@pytest.mark.runs(SCALING, SCALE_UP, SCALE_DOWN)
+@pytest.mark.runs(VOLUMES, PRUNE)
 def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
     namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
 ) -> None:
     install(terminal, namespace, *cluster.values)
-    terminal.follow(PAGE, SCALE_UP)
-    assert "The cluster is ready with 4 nodes." in terminal.follow(PAGE, JOIN_LOG)
+    terminal.follow(SCALING, SCALE_UP)
+    assert "The cluster is ready with 4 nodes." in log_of_hook(namespace, "after")
     namespace.assert_data_on(FIRST, 4)
 
-    assert "nothing to prune" in terminal.follow(PAGE, PRUNE)  # the pod still runs
+    assert "nothing to prune" in terminal.follow(VOLUMES, PRUNE)  # the pod still runs
     assert "data-db-couchdb-3" in live_names(namespace, "pvc")
 
-    terminal.follow(PAGE, SCALE_DOWN)
-    assert "It is safe to remove these pods" in terminal.follow(PAGE, DRAIN_LOG)
+    terminal.follow(SCALING, SCALE_DOWN)
+    assert "It is safe to remove these pods" in log_of_hook(namespace, "before")
 
     # As if a pod had been removed without a drain: it is gone, but no drain has recorded its PVC.
     claim = namespace.get("pvc", "data-db-couchdb-3")
@@ -87,7 +92,7 @@ def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
     undrained = claim | {"metadata": {"name": "data-db-couchdb-4"}, "spec": spec, "status": {}}
     namespace.kubectl("create", "--filename=-", text=json.dumps(undrained))
 
-    terminal.follow(PAGE, PRUNE)
+    terminal.follow(VOLUMES, PRUNE)
     assert live_names(namespace, "pvc") == {f"data-db-couchdb-{n}" for n in (0, 1, 2, 4)}
     namespace.assert_data_on(FIRST, 3)
     assert_data(namespace)
@@ -111,7 +116,7 @@ def test_a_pod_is_removed_unread_only_if_others_have_its_ranges(
     assert [namespace.count_own_documents(f"db-couchdb-{n}", "orders") for n in range(3)] == [1] * 3
 
 
-@pytest.mark.runs(PAGE, INSTALL, "kubectl get pods", "helm test", "kubectl get secret")
+@pytest.mark.runs(PAGE, INSTALL, "helm test", "kubectl get secret")
 @pytest.mark.runs(PAGE, SET, REMOVE, FORCE, STOP, START, ROLL_BACK)
 @pytest.mark.runs(PAGE, UNINSTALL, COME_BACK, REMOVE_PVCS, DELETE_ALL)
 @pytest.mark.runs(INSTALLING, "couchdiscover check", "job=run")
@@ -130,7 +135,6 @@ def test_the_life_of_one_node(
 
 
 def look_at_the_cluster(terminal: Terminal, namespace: Namespace) -> None:
-    assert "db-couchdiscover-secrets" in terminal.follow(PAGE, "kubectl get pods")
     assert "The write test passed" in terminal.follow(PAGE, "helm test")
     password = namespace.bash(FIRST, 'printf %s "$COUCHDB_PASSWORD"')
     is_the_password = terminal.follow(PAGE, "kubectl get secret") == password
@@ -160,7 +164,7 @@ def stop_and_start(terminal: Terminal, namespace: Namespace) -> None:
     terminal.follow(PAGE, STOP)
     namespace.wait_for_no_pods()
     terminal.follow(PAGE, START)
-    assert "The cluster is ready" in terminal.follow(PAGE, JOIN_LOG)
+    assert "The cluster is ready" in log_of_hook(namespace, "after")
     assert_data(namespace)
 
 

@@ -1,4 +1,4 @@
-"""Guards against commands of docs/how-to/own-chart.md that fail in a real parent chart."""
+"""Guards against commands of docs/how-to/existing-cluster.md that fail in a real parent chart."""
 
 import shutil
 from pathlib import Path
@@ -11,7 +11,7 @@ from tests.support.manifests.deployments import values_file
 from tests.support.manifests.helm import CHART, OFFICIAL_CHART, Release
 from tests.support.pages.terminal import Terminal
 
-PAGE = "docs/how-to/own-chart.md"
+PAGE = "docs/how-to/existing-cluster.md"
 INSTALL = "helm upgrade --install"
 SCALE = "helm upgrade db"
 FIRST, SECOND = "db-couchdb-0", "db-couchdb-1"
@@ -62,7 +62,7 @@ def test_a_running_release_gets_a_parent_chart_and_grows(
     secret = namespace.get("secret", "db-couchdb")["data"]
 
     names = {"couchdb/couchdb": str(OFFICIAL_CHART), " --version YOURS": ""}
-    terminal.follow("docs/how-to/existing-cluster.md", "kubectl annotate", names)
+    terminal.follow(PAGE, "kubectl annotate", names)
     saved = yaml.safe_load(release.helm("get", "values", "db", "--output=yaml").stdout)
     (terminal.folder / "my-values.yaml").write_text(yaml.safe_dump({"couchdb": saved}))
     volumes = terminal.follow(PAGE, "kubectl get pvc")

@@ -1,4 +1,4 @@
-"""Guards against commands of docs/how-to/rehearsal.md that fail. They start no pod.
+"""Guards against a rehearsal in docs/how-to/manifests.md that fails. It starts no pod.
 
 test_word_for_word.py runs the command that needs a running installation.
 """
@@ -12,7 +12,7 @@ from tests.support.manifests.helm import OFFICIAL_CHART
 from tests.support.pages.example_copies import copy_example
 from tests.support.pages.terminal import Terminal
 
-PAGE = "docs/how-to/rehearsal.md"
+PAGE = "docs/how-to/manifests.md"
 
 
 @pytest.mark.runs(PAGE, "kubectl kustomize", "couchdiscover demo", "kubectl apply", "helm template")

@@ -64,7 +64,6 @@ def test_output_that_differs_from_the_page_is_noticed() -> None:
 @pytest.mark.runs(
     PAGE,
     "helm upgrade --install",
-    "kubectl get pods",
     "couchdiscover check --statefulset db-couchdb\n",
     "PASSWORD=",
     "couchdiscover volume replace",

@@ -22,8 +22,7 @@ AGAIN = "kubectl replace"
 UNINSTALL = "kubectl delete -k"
 
 
-@pytest.mark.runs(PAGE, INSTALL, "kubectl rollout status", AGAIN, UNINSTALL)
-@pytest.mark.runs("docs/how-to/rehearsal.md", "kubectl get")
+@pytest.mark.runs(PAGE, INSTALL, "kubectl rollout status", AGAIN, UNINSTALL, "kubectl get")
 def test_the_job_also_after_a_scale_up(namespace: Namespace, tmp_path: Path) -> None:
     terminal = Terminal(namespace, tmp_path)
     terminal.install_helm_and_couchdiscover()
@@ -36,7 +35,7 @@ def test_the_job_also_after_a_scale_up(namespace: Namespace, tmp_path: Path) -> 
     namespace.assert_ready(3)
     assert namespace.ask("couchdb-0", "/orders", "PUT")["ok"]
     assert namespace.ask("couchdb-0", "/orders/first", "PUT", {"items": 7})["ok"]
-    assert "Verified: 3 nodes" in terminal.follow("docs/how-to/rehearsal.md", "kubectl get")
+    assert "Verified: 3 nodes" in terminal.follow(PAGE, "kubectl get")
 
     statefulset = terminal.folder / "examples" / "statefulset" / "couchdb.yaml"
     statefulset.write_text(statefulset.read_text().replace("replicas: 3", "replicas: 4"))

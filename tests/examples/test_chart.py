@@ -205,7 +205,7 @@ def test_the_example_renders_while_the_subchart_is_switched_off(example: Path) -
 
 @pytest.mark.parametrize("is_enabled", [True, False], ids=["switched on", "switched off"])
 def test_the_includes_of_the_guide(tmp_path: Path, is_enabled: bool) -> None:
-    guide = (ROOT / "docs" / "how-to" / "own-chart.md").read_text()
+    guide = (ROOT / "docs" / "how-to" / "existing-cluster.md").read_text()
     blocks = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
     (before,) = (block for block in blocks if "couchdiscover.before" in block)
     (notes,) = re.findall(r"`({{ with .*)` to the file\s+`templates/NOTES.txt`", guide)
