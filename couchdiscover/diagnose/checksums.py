@@ -3,7 +3,7 @@
 CouchDB 3.3 silently ignores what 3.5 wrote with xxHash checksums (src/couch/src/couch_file.erl,
 ``find_header``), and empties a file that 3.5 has created or compacted. So each node that writes
 them gets an empty database, the *checksum marker*, and a 3.3 node that lists it has been rolled
-back. See docs/how-to/upgrades.md#how-couchdiscover-recognizes-a-rollback.
+back. A document could not serve as the marker, because the rollback would hide it too.
 
 This module only computes, and sends no requests.
 """

@@ -1,4 +1,4 @@
-# Pods that only sleep, so that you can copy CouchDB's data folders into their PVCs. Follow ../../docs/how-to/compose.md.
+# Pods that only sleep, so that you can copy CouchDB's data folders into their PVCs. Follow ../../docs/how-to/migrate.md.
 # If your values set storage.className, nodeSelector or tolerations, add the same settings here, because many volumes
 # cannot leave the machine or zone in which they were created.
 apiVersion: apps/v1

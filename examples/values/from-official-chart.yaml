@@ -1,6 +1,6 @@
 # Values that turn the release `db` of the official chart into a release of couchdb-cluster, keeping its volumes,
 # password, UUID and address. They restore the official chart's defaults where ours would lock out or slow down a client.
-# Follow ../../docs/how-to/official-chart.md. Each comment names the value of the official chart to copy.
+# Follow ../../docs/how-to/migrate.md. Each comment names the value of the official chart to copy.
 replicas: 3 # clusterSize
 image: couchdb:3.5.0 # image.repository and image.tag. Keep your version for now, and upgrade it later
 storage: # only for the PVCs of pods that you add later

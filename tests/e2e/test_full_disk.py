@@ -17,7 +17,7 @@ from tests.support.pages.guide_reader import Reader
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/volumes.md"
-DISK = "couchdiscover check"
+DISK = "couchdiscover check --statefulset db-couchdb --write-test"
 REPLACE = 'couchdiscover volume replace "${POD:?}" --statefulset'
 FIRST, FULL = "db-couchdb-0", "db-couchdb-1"
 DOCUMENTS = 500

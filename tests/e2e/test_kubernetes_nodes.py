@@ -1,6 +1,6 @@
 """Guards against losing data when a Kubernetes node is drained or dies.
 
-The tests follow docs/how-to/kubernetes-nodes.md in a strict namespace, while a client writes.
+The tests follow docs/how-to/volumes.md in a strict namespace, while a client writes.
 """
 
 import json
@@ -22,9 +22,8 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
 
-GUIDE = "docs/how-to/kubernetes-nodes.md"
+GUIDE = "docs/how-to/volumes.md"
 PAGE = ROOT / GUIDE
-VOLUMES = "docs/how-to/volumes.md"
 DRAIN = "couchdiscover check --statefulset db-couchdb --wait"
 DRAIN_TWO = 'kubectl get node "$NODE" &&'
 REPLACE = 'couchdiscover volume replace "${POD:?}" --statefulset'
@@ -132,15 +131,15 @@ def test_with_one_pod_for_each_machine_the_budget_allows_a_drain(
 
 
 @pytest.mark.runs(GUIDE, "NODE=")
-@pytest.mark.runs(VOLUMES, REPLACE, "kubectl rollout")
+@pytest.mark.runs(GUIDE, REPLACE, "kubectl rollout")
 def test_a_worker_dies_with_its_volume(
     namespace: Namespace, cluster: ClusterRelease, workers: list[str]
 ) -> None:
     assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
 
-    def assert_stops(page: Path, start: str, pod: str, kept: str) -> None:
+    def assert_stops(start: str, pod: str, kept: str) -> None:
         with pytest.raises(subprocess.CalledProcessError):
-            run_block(namespace, page, start, POD=pod)
+            run_block(namespace, PAGE, start, POD=pod)
         assert "deletionTimestamp" not in namespace.get(kept)["metadata"]
 
     def has_all_ranges() -> bool:
@@ -149,13 +148,13 @@ def test_a_worker_dies_with_its_volume(
 
     with writing_client(namespace, FIRST, "db-couchdb"), dead_machine(namespace, FIRST):
         assert f"Kubernetes node {workers[0]}" in cluster.helm("test", "db", "--logs").stdout
-        assert_stops(ROOT / VOLUMES, REPLACE, FIRST, f"pvc/data-{FIRST}")
+        assert_stops(REPLACE, FIRST, f"pvc/data-{FIRST}")
         assert namespace.ask(SECOND, "/single", "DELETE")["ok"]
         wait_until(has_all_ranges, 300)
-        assert_stops(PAGE, "NODE=", SECOND, f"node/{workers[1]}")  # its machine runs
+        assert_stops("NODE=", SECOND, f"node/{workers[1]}")  # its machine runs
         run_block(namespace, PAGE, "NODE=", POD=FIRST)
         for start in (REPLACE, "kubectl rollout"):
-            run_block(namespace, ROOT / VOLUMES, start, POD=FIRST)
+            run_block(namespace, PAGE, start, POD=FIRST)
     namespace.assert_sessions_work(*PODS)
     cluster.succeed("test", "db")
 
@@ -183,7 +182,7 @@ def network_volume(namespace: Namespace, tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.runs(GUIDE, "POD=", "NODE=")
-@pytest.mark.runs(VOLUMES, "kubectl rollout")
+@pytest.mark.runs(GUIDE, "kubectl rollout")
 def test_a_volume_on_network_storage_follows_its_pod(
     namespace: Namespace, network_volume: str, workers: list[str]
 ) -> None:
@@ -194,7 +193,7 @@ def test_a_volume_on_network_storage_follows_its_pod(
     with writing_client(namespace, FIRST, "db-couchdb"), dead_machine(namespace, FIRST):
         for start in ("POD=", "NODE="):
             run_block(namespace, PAGE, start, POD=FIRST)
-        run_block(namespace, ROOT / VOLUMES, "kubectl rollout")
+        run_block(namespace, PAGE, "kubectl rollout")
     assert namespace.get("pod", FIRST)["spec"]["nodeName"] != workers[0]
     assert namespace.get("pvc", f"data-{FIRST}")["spec"]["volumeName"] == network_volume
     assert namespace.ask(SECOND, "/single")["doc_count"] == documents

@@ -1,7 +1,7 @@
 """Guards against losing data or clients on the way from another setup into our chart.
 
-The tests run the commands of the pages about the official chart and about Compose. They use the
-real official chart if E2E_COUCHDB_CHART is set.
+The tests run the commands of docs/how-to/migrate.md for the official chart and for Compose. They
+use the real official chart if E2E_COUCHDB_CHART is set.
 """
 
 import base64
@@ -23,11 +23,10 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
 
-OFFICIAL = "docs/how-to/official-chart.md"
-COMPOSE = "docs/how-to/compose.md"
-ONE_TO_THREE = "docs/how-to/one-to-three.md"
-UNINSTALL = "if"
-ATTACH = "couchdiscover volume attach"
+PAGE = "docs/how-to/migrate.md"
+UNINSTALL = 'if [ "$volumes"'
+ATTACH = "couchdiscover volume attach --statefulset db-couchdb \\\n  $(seq -f 'database-storage"
+ATTACH_COPIES = "couchdiscover volume attach --statefulset db-couchdb \\\n  $(seq -f 'data-"
 GO_ON = "Create StatefulSet db-couchdb"
 COPY_FOLDERS = "(for"
 START_OVER = "kubectl get pvc"
@@ -119,7 +118,7 @@ def read_as_client(clients: Namespace, namespace: Namespace, login: str) -> str:
     """Runs the page's curl command in the client's pod, with the official chart's address."""
     url = f"http://db-svc-couchdb.{namespace.name}:5984"
     user, _, password = login.partition(":")
-    script = f"URL={url} USER_NAME={user} DATABASE=notes\n{block_of(ROOT / OFFICIAL, 'curl')}"
+    script = f"URL={url} USER_NAME={user} DATABASE=notes\n{block_of(ROOT / PAGE, 'curl')}"
     # Without a terminal, curl reads the answer to its prompt from the standard input.
     words = "exec", "--stdin", "client", "--", "bash", "-c", script
     answer = clients.kubectl(*words, text=f"{password}\n")
@@ -132,8 +131,8 @@ def admin_login(namespace: Namespace, secret: str) -> str:
     return f"admin:{base64.b64decode(password).decode()}"
 
 
-@pytest.mark.runs(OFFICIAL, "helm get values", "helm template", "curl", "volumes=", UNINSTALL)
-@pytest.mark.runs(OFFICIAL, ATTACH, "helm install", "helm test")
+@pytest.mark.runs(PAGE, "helm template", "curl", "volumes=", UNINSTALL)
+@pytest.mark.runs(PAGE, ATTACH, "helm install", "helm test")
 def test_three_nodes_of_the_official_chart(
     namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -158,20 +157,20 @@ def test_three_nodes_of_the_official_chart(
     assert namespace.get("service", "db-couchdb") == service
     cluster.succeed("rollback", "db", "1")
 
-    reader.follow(OFFICIAL, "helm get values", "helm template")
+    reader.follow(PAGE, "helm template")
     before = [read_as_client(other_namespace, namespace, login) for login in logins]
     print(before[0])
     reader.variables["NODES"] = "3"
     uids = namespace.uids(*PODS)
-    assert reader.follow(OFFICIAL, "volumes=") == "volumes: database-storage Retain, Secret: own\n"
-    reader.fail(OFFICIAL, UNINSTALL, FAILING="create")
-    assert GO_ON not in reader.follow(OFFICIAL, ATTACH)  # the old StatefulSet has the same name
+    assert reader.follow(PAGE, "volumes=") == "volumes: database-storage Retain, Secret: own\n"
+    reader.fail(PAGE, UNINSTALL, FAILING="create")
+    assert GO_ON not in reader.follow(PAGE, ATTACH)  # the old StatefulSet has the same name
     assert namespace.uids(*PODS) == uids
-    reader.follow(OFFICIAL, UNINSTALL)
+    reader.follow(PAGE, UNINSTALL)
     assert_failed(cluster.helm(*shortcut), "has left PVCs of this release")
     cluster.succeed("uninstall", "db")
-    assert GO_ON in reader.follow(OFFICIAL, ATTACH)
-    reader.follow(OFFICIAL, "helm install", "helm test")
+    assert GO_ON in reader.follow(PAGE, ATTACH)
+    reader.follow(PAGE, "helm install", "helm test")
 
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
     assert_three_copies(namespace)
@@ -181,7 +180,7 @@ def test_three_nodes_of_the_official_chart(
     assert "limits" not in couchdb["resources"]
 
 
-@pytest.mark.runs(OFFICIAL, "helm upgrade", START_OVER)
+@pytest.mark.runs(PAGE, "helm upgrade", START_OVER)
 def test_one_node_of_the_official_chart_becomes_three(
     namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -199,21 +198,21 @@ def test_one_node_of_the_official_chart_becomes_three(
     values = edited_example(cluster, replicas=1)
     values["config"]["chttpd"] = config["chttpd"]
     Path("my-values.yaml").write_text(yaml.safe_dump(values))
-    reader.follow(OFFICIAL, "helm template")
+    reader.follow(PAGE, "helm template")
     before = [read_as_client(other_namespace, namespace, login) for login in logins]
-    reader.fail(OFFICIAL, START_OVER)  # the release is still the old one
+    reader.fail(PAGE, START_OVER)  # the release is still the old one
     assert read_as_client(other_namespace, namespace, logins[0]) == before[0]
     reader.variables["NODES"] = "1"
-    reader.follow(OFFICIAL, "volumes=", UNINSTALL, ATTACH)
+    reader.follow(PAGE, "volumes=", UNINSTALL, ATTACH)
 
     Path("my-values.yaml").write_text(yaml.safe_dump(values | {"storage": {"subPath": "wrong"}}))
-    reader.fail(OFFICIAL, "helm install", COUCHDISCOVER_TIMEOUT="20s")
+    reader.fail(PAGE, "helm install", COUCHDISCOVER_TIMEOUT="20s")
     assert "storage.subPath" in namespace.kubectl("logs", FIRST, "--container=copy-config")
     Path("my-values.yaml").write_text(yaml.safe_dump(values))
-    reader.follow(OFFICIAL, START_OVER, "helm install", "helm test")
+    reader.follow(PAGE, START_OVER, "helm install", "helm test")
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
 
-    reader.follow(OFFICIAL, "helm upgrade")
+    reader.follow(PAGE, "helm upgrade")
     assert [read_as_client(other_namespace, namespace, login) for login in logins] == before
     assert_three_copies(namespace)
 
@@ -249,8 +248,8 @@ def start_foreign_nodes(namespace: Namespace, password: str) -> None:
         assert namespace.ask(first, f"/{database}", "PUT")["ok"]
 
 
-@pytest.mark.runs(COMPOSE, "mkdir", "kubectl apply", "copy_folder", COPY_FOLDERS, ATTACH)
-@pytest.mark.runs(COMPOSE, "helm install")
+@pytest.mark.runs(PAGE, "mkdir", "kubectl apply", "copy_folder", COPY_FOLDERS, ATTACH_COPIES)
+@pytest.mark.runs(PAGE, "helm install", "helm test")
 def test_a_cluster_from_compose(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -271,21 +270,19 @@ def test_a_cluster_from_compose(
         "PASSWORD": password,
         "SECRET": "sessions",
         "NODES": "3",
-        "DATABASE": "notes",
     }
-    reader.follow(ONE_TO_THREE, "kubectl create secret generic db-")
+    reader.follow(PAGE, "kubectl create secret generic db-")
     Path("old-data").mkdir()  # from an earlier attempt
-    assert "exists" in reader.fail(COMPOSE, "mkdir")
+    assert "exists" in reader.fail(PAGE, "mkdir")
     assert namespace.ask("couchdb0", "/notes")["doc_count"] == NOTES
     Path("old-data").rmdir()
     manifest = Path("examples/compose/copy.yaml")
     manifest.write_text(re.sub(r"image: \S+", f"image: {values['image']}", manifest.read_text()))
-    reader.follow(COMPOSE, "mkdir", "kubectl apply", "copy_folder")
+    reader.follow(PAGE, "mkdir", "kubectl apply", "copy_folder")
 
-    reader.fail(COMPOSE, COPY_FOLDERS, FAILING="cp old-data/1")
-    assert "still uses PVC" in reader.fail(COMPOSE, ATTACH)
+    reader.fail(PAGE, COPY_FOLDERS, FAILING="cp old-data/1")
+    assert "still uses PVC" in reader.fail(PAGE, ATTACH_COPIES)
     namespace.kubectl("exec", "couchdb-copy-0", "--", "touch", "outdated")
-    reader.follow(COMPOSE, COPY_FOLDERS, ATTACH, "helm install")
+    reader.follow(PAGE, COPY_FOLDERS, ATTACH_COPIES, "helm install", "helm test")
     assert "outdated" not in namespace.bash(FIRST, "ls /opt/couchdb/data")
-    assert reader.follow(ONE_TO_THREE, "helm test").endswith(f"\n{NOTES}\n")
     assert_three_copies(namespace)

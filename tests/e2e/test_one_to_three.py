@@ -19,14 +19,14 @@ from tests.support.pages.remedies import copy_database
 from tests.support.setups.nodes import ANN, USER
 from tests.support.waiting import wait_until
 
-PAGE = "docs/how-to/one-to-three.md"
+PAGE = "docs/how-to/migrate.md"
 IMAGE = "docker.io/library/couchdb"
 ORDERS = 20
 SESSION_SECRET = "/_node/_local/_config/chttpd_auth/secret"
 NAME_THE_NODE = "kubectl create secret generic couchdb-cluster"
 REPLACE_SERVICE = "if kubectl create --dry-run"
 STOP_THE_NODE = "if kubectl get deployment"
-ATTACH = "couchdiscover volume attach"
+ATTACH = "couchdiscover volume attach couchdb"
 
 VOLUMES = "docs/how-to/volumes.md"
 REMOVE_PVC = "couchdiscover volume replace db-couchdb-3"
@@ -139,7 +139,7 @@ def as_deployment(namespace: Namespace) -> str:
 
 
 @pytest.mark.runs(PAGE, "kubectl port-forward", "kubectl create secret generic db-", STOP_THE_NODE)
-@pytest.mark.runs(PAGE, ATTACH, "helm install", "helm test")
+@pytest.mark.runs(PAGE, ATTACH, "helm install", "helm test", "helm upgrade")
 def test_the_way_into_our_chart(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader
 ) -> None:
@@ -156,7 +156,7 @@ def test_the_way_into_our_chart(
     }.items():
         assert namespace.ask(old, path, "PUT", body)["ok"]
     uuid, session = namespace.ask(old, "/")["uuid"], log_in_as_user(namespace, old)
-    reader.variables |= {"ADMIN": "owner", "PASSWORD": password, "DATABASE": "orders"}
+    reader.variables |= {"ADMIN": "owner", "PASSWORD": password, "DATABASE": "orders", "NODES": "1"}
     secret = reader.variables["SECRET"] = namespace.ask(old, SESSION_SECRET)
     assert reader.follow(PAGE, "kubectl port-forward") == f"uuid: {uuid}\n1\nsecret: {secret}\n"
 
@@ -171,6 +171,7 @@ def test_the_way_into_our_chart(
     assert "still uses PVC" in reader.fail(PAGE, ATTACH)
     assert namespace.ask(old, "/orders")["doc_count"] == 1
     reader.follow(PAGE, "kubectl create secret generic db-", STOP_THE_NODE, ATTACH, "helm install")
+    reader.follow(PAGE, "helm test", "helm upgrade")
 
     logins = [base64.b64encode(text.encode()).decode() for text in ("ann:x", f"owner:{password}")]
     for pod in (f"db-couchdb-{ordinal}" for ordinal in range(3)):
@@ -182,7 +183,6 @@ def test_the_way_into_our_chart(
         assert {
             len(names) for names in namespace.ask(pod, "/orders/_shards")["shards"].values()
         } == {3}
-    assert reader.follow(PAGE, "helm test").endswith("\n1\n")
 
 
 @pytest.mark.parametrize(

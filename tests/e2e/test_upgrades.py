@@ -27,7 +27,8 @@ UPGRADE_FROM_33 = (
 GO_BACK = "helm upgrade db charts/couchdb-cluster --set image"
 END_A_HANGING_ROLLOUT = "helm upgrade db charts/couchdb-cluster --reuse-values --no-hooks"
 VERIFY = "couchdiscover run"
-REMOVE_SETTINGS = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
+REMOVE_SETTINGS = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values \\\n  --wait"
+UPGRADE_THE_CHART = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values \\\n  --set"
 GO_FORWARD = "helm upgrade db charts/couchdb-cluster --server-side"
 STOP_PODS = "kubectl get statefulset"
 
@@ -104,7 +105,7 @@ def go_back(namespace: Namespace, cluster: ClusterRelease, old: str, new: str) -
 
 @pytest.mark.timeout(2400)
 @pytest.mark.runs(PAGE, UPGRADE, UPGRADE_FROM_33, VERIFY, REMOVE_SETTINGS, STOP_PODS, GO_FORWARD)
-@pytest.mark.runs(PAGE, GO_BACK, END_A_HANGING_ROLLOUT)
+@pytest.mark.runs(PAGE, GO_BACK, END_A_HANGING_ROLLOUT, UPGRADE_THE_CHART)
 def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease) -> None:
     old, new = cluster.couchdb_image, namespace.images[f"{OUR_IMAGE}/couchdb"]
     cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))
@@ -114,3 +115,5 @@ def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease) -> None:
     upgrade_from_33(namespace, new)
     recover_from_a_rollback(namespace, cluster, new)
     go_back(namespace, cluster, old, new)
+    paste(namespace, UPGRADE_THE_CHART, IMAGE=cluster.image)
+    assert_serves(namespace, new)

@@ -1,7 +1,7 @@
-"""Guards against pages about the official chart that have drifted from either chart.
+"""Guards against a guide for the official chart that has drifted from either chart.
 
-The table of values must name only values that our schema accepts. It must also be complete, which
-we can check only if E2E_COUCHDB_CHART names the real official chart.
+The guide must name only values that our schema accepts. It must also cover all official values,
+which we can check only if E2E_COUCHDB_CHART names the real official chart.
 """
 
 import json
@@ -17,11 +17,22 @@ import yaml
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import CHART, CLUSTER_CHART, OFFICIAL_CHART
 from tests.support.pages.blocks import block_of
-from tests.support.pages.markdown import code, rows
+from tests.support.pages.markdown import code, rows, text_below
 from tests.support.pages.shell import Shell
 
-GUIDE = ROOT / "docs" / "how-to" / "official-chart.md"
-TABLE = rows((ROOT / "docs/reference/official-chart-values.md").read_text(), "| official value |")
+GUIDE = ROOT / "docs" / "how-to" / "migrate.md"
+VALUES = text_below(GUIDE.read_text(), "the-official-charts-values")
+TABLE = rows(VALUES, "| official value |")
+
+
+def list_after(words: str) -> list[str]:
+    """Returns the values that the guide lists between these words and the end of their sentence."""
+    return code(re.split(r"\.\s", " ".join(VALUES.split()).split(words)[1])[0])
+
+
+SAME_NAMES = list_after("the same names")
+OFFICIAL_VALUES = [key for theirs, _ in TABLE for key in code(theirs)]
+OFFICIAL_VALUES += SAME_NAMES + list_after("no counterpart")
 
 
 def is_our_value(key: str) -> bool:
@@ -44,17 +55,14 @@ def is_our_value(key: str) -> bool:
     return True
 
 
-def test_the_table_names_only_values_of_our_schema() -> None:
+def test_the_guide_names_only_values_of_our_schema() -> None:
     assert not any(map(is_our_value, ["clusterSize", "storage.class", "secretKeys.login"]))
-    assert [key for _, ours, _ in TABLE for key in code(ours) if not is_our_value(key)] == []
+    ours = SAME_NAMES + [key for _, ours in TABLE for key in code(ours)]
+    assert [key for key in ours if not is_our_value(key)] == []
 
 
-def test_each_value_has_one_row_with_an_equivalent_or_a_reason() -> None:
-    keys = [key for theirs, _, _ in TABLE for key in code(theirs)]
-    assert len(keys) == len(set(keys))
-    for theirs, ours, remark in TABLE:
-        assert code(ours) or ours == "none", theirs
-        assert remark, theirs
+def test_each_official_value_is_listed_once() -> None:
+    assert len(OFFICIAL_VALUES) == len(set(OFFICIAL_VALUES))
 
 
 def leaves(values: dict[str, Any], prefix: str = "") -> Iterator[str]:
@@ -67,15 +75,15 @@ def leaves(values: dict[str, Any], prefix: str = "") -> Iterator[str]:
 
 
 @pytest.mark.skipif(not os.getenv("E2E_COUCHDB_CHART"), reason="needs the real official chart")
-def test_the_table_has_exactly_the_values_of_the_official_chart() -> None:
-    """Commented values are found in the templates, except for examples of CouchDB's settings."""
+def test_the_guide_has_exactly_the_values_of_the_official_chart() -> None:
+    """Commented values are found in the templates. A listed value also stands for its subkeys."""
     official = set(leaves(yaml.safe_load((OFFICIAL_CHART / "values.yaml").read_text())))
     for template in (OFFICIAL_CHART / "templates").iterdir():
         official |= set(re.findall(r"\.Values\.([\w.]+)", template.read_text()))
-    listed = {key for theirs, _, _ in TABLE for key in code(theirs)}
-    groups = {key.rpartition(".")[0] for key in listed}
-    assert official - listed - groups == set()
-    assert {key for key in listed - official if not key.startswith("couchdbConfig.")} == set()
+    pairs = [(a, b) for a in OFFICIAL_VALUES for b in official if f"{b}.".startswith(f"{a}.")]
+    groups = {key.rpartition(".")[0] for key in OFFICIAL_VALUES}
+    assert official - groups - {theirs for _, theirs in pairs} == set()
+    assert {listed for listed, _ in pairs} == set(OFFICIAL_VALUES)
 
 
 KUBECTL = """
@@ -121,7 +129,7 @@ SAFE = {
 def test_a_release_is_uninstalled_only_if_its_data_and_secret_stay(
     danger: dict[str, str], tmp_path: Path
 ) -> None:
-    blocks = block_of(GUIDE, "volumes=") + block_of(GUIDE, "if")
+    blocks = block_of(GUIDE, "volumes=") + block_of(GUIDE, "if [")
     pasted = Shell(tmp_path, prelude=KUBECTL).paste(blocks, **SAFE | danger)
     assert ("helm uninstall" in pasted.out) is not bool(danger)
     assert "VOLUMES" not in danger or "Nothing was uninstalled, because" in pasted.out

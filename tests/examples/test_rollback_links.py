@@ -8,8 +8,6 @@ block is correct on its own page. tests/diagnose/test_rollback.py follows the st
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import linked_sections
 from tests.support.pages.markdown import shell_blocks
@@ -31,17 +29,10 @@ def test_no_step_after_a_rollback_leads_to_a_read() -> None:
     assert sections_that_read(PAGE, "after-a-rollback") == set()
 
 
-@pytest.mark.parametrize(
-    ("link", "reader"),
-    [
-        ("how-to/restore.md#take-snapshots", "restore.md#verify-the-result"),
-        ("how-to/repairs.md#restarting-pods", "repairs.md#restarting-pods"),
-    ],
-    ids=["snapshots", "restart"],
-)
-def test_the_links_that_the_steps_once_had_are_found(
-    tmp_path: Path, link: str, reader: str
-) -> None:
+def test_a_read_two_links_away_is_found(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
-    page.write_text(f"## Steps\n\n1. Follow [this]({ROOT}/docs/{link}).\n")
-    assert reader in sections_that_read(page, "steps")
+    page.write_text("## Steps\n\n1. Take [snapshots](backup.md#snapshots).\n")
+    (tmp_path / "backup.md").write_text(
+        "## Snapshots\n\nFirst [count](#count).\n\n## Count\n\n```sh\ncouchdiscover check\n```\n"
+    )
+    assert sections_that_read(page, "steps") == {"backup.md#count"}

@@ -39,7 +39,9 @@ from couchdiscover.kube.storage_objects import PersistentVolume, PodObject
 from couchdiscover.output.log import LOGGER
 
 _NOT_DELETED = "Kubernetes has not deleted PVC"
-_DEAD_MACHINE = "If its pod's machine is dead, see docs/how-to/kubernetes-nodes.md."
+_DEAD_MACHINE = (
+    "If its pod's machine is dead, see docs/how-to/volumes.md#a-kubernetes-node-is-dead."
+)
 
 
 class PlanApplier:

@@ -73,7 +73,7 @@ def test_the_way_for_a_cookie_in_the_image(newest_or_real: Make) -> None:
     for way in WAYS:
         run(sandbox, "scale", "--replicas=3", *way).expect(6, "Unless your image has a cookie")
     assert sandbox.replicas == 1
-    page = (ROOT / "docs/how-to/one-to-three.md").read_text()
+    page = (ROOT / "docs/how-to/migrate.md").read_text()
     assert "[raise the replicas yourself]" in page
     sandbox.scale(3)
     run(sandbox, "scale", "--replicas=3", "--no-rebalance").expect(0)
