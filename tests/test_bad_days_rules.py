@@ -21,7 +21,6 @@ from tests.support.bad_days.limits import (
     excuse_of_warning,
     lasting_excuse,
 )
-from tests.support.manifests.examples import ROOT
 
 SEEDS = range(200)
 
@@ -99,12 +98,6 @@ def test_an_acknowledged_deletion_must_not_be_undone() -> None:
 
 
 # --- the excuses ---
-
-
-@pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)
-def test_an_excuse_is_a_sentence_in_our_pages(limit: Limit) -> None:
-    page, quote = limit.value
-    assert (ROOT / "docs" / "reference" / page).read_text().count(quote) == 1
 
 
 def test_a_missing_write_is_excused_only_if_all_of_its_copies_can_be_out_of_reach() -> None:

@@ -17,7 +17,7 @@ from tests.e2e.cluster.programs import HELM_3
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.deployments import (
     HELM_GUIDE,
-    SCALING_REFERENCE,
+    SCALING_GUIDE,
     parent_chart,
     values_file,
     values_on,
@@ -186,7 +186,7 @@ def test_three_nodes_keep_one_copy(
     namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
 ) -> None:
     """Two nodes grow to three, so that the join hook really moves data."""
-    values = values_file(tmp_path, values_on(SCALING_REFERENCE, "COUCHDISCOVER_ALLOW_ONE_COPY"))
+    values = values_file(tmp_path, values_on(SCALING_GUIDE, "COUCHDISCOVER_ALLOW_ONE_COPY"))
     cluster.succeed(
         *cluster.installation(values, "replicas=2,databases={users}", "--wait-for-jobs")
     )
@@ -207,7 +207,7 @@ def test_three_nodes_keep_one_copy(
 def test_two_nodes_become_one_in_two_upgrades(
     namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
 ) -> None:
-    """Follows docs/reference/scaling-reference.md#fewer-nodes-than-copies."""
+    """Follows docs/how-to/moving-data.md#fewer-nodes-than-copies."""
     cluster.succeed(*cluster.installation("replicas=2"))
     documents = [{"_id": f"order{number}"} for number in range(60)]
     assert namespace.ask(FIRST, "/orders", "PUT")["ok"]
@@ -218,7 +218,7 @@ def test_two_nodes_become_one_in_two_upgrades(
     assert_failed(cluster.helm(*upgrade, "--set=replicas=1"), r"\[cluster\] n")
     assert namespace.uids(*PODS[:2]) == uids
 
-    values = values_file(tmp_path, values_on(SCALING_REFERENCE, "COUCHDISCOVER_ALLOW_ONE_COPY"))
+    values = values_file(tmp_path, values_on(SCALING_GUIDE, "COUCHDISCOVER_ALLOW_ONE_COPY"))
     cluster.succeed(*upgrade, "--wait", values)
     cluster.upgrade("replicas=1")
     namespace.assert_data_on(FIRST, 1)

@@ -16,7 +16,6 @@ from tests.support.waiting import wait_until
 
 REPAIRS = "docs/how-to/repairs.md"
 TROUBLESHOOTING = "docs/how-to/troubleshooting.md"
-POD_START = "docs/reference/pod-start.md"
 RESTORE = "docs/how-to/restore.md"
 
 RESTART = "kubectl get pvc"
@@ -49,7 +48,7 @@ def manifest(namespace: Namespace, policy: str, *operations: tuple[str, str, obj
 
 @pytest.mark.runs(TROUBLESHOOTING, LIST_PODS, READ_LOG, CHECK, WAIT, CREATE_UUID)
 @pytest.mark.runs(REPAIRS, DEFINE_COUCH, CALL_COUCH)
-@pytest.mark.runs(POD_START, REPLACE_STATEFULSET)
+@pytest.mark.runs(TROUBLESHOOTING, REPLACE_STATEFULSET)
 def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     namespace: Namespace, reader: Reader
 ) -> None:
@@ -81,10 +80,10 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     assert membership["all_nodes"] == [node["name"]]
 
     Path("couchdb.yaml").write_text("a mistake")
-    reader.fail(POD_START, REPLACE_STATEFULSET)
+    reader.fail(TROUBLESHOOTING, REPLACE_STATEFULSET)
     assert namespace.get("statefulset", "couchdb")["spec"]["podManagementPolicy"] == "OrderedReady"
     Path("couchdb.yaml").write_text(manifest(namespace, "Parallel", EXISTING))
-    reader.follow(POD_START, REPLACE_STATEFULSET)
+    reader.follow(TROUBLESHOOTING, REPLACE_STATEFULSET)
 
     reader.follow(TROUBLESHOOTING, WAIT, CHECK)
     assert namespace.count_copies(FIRST) == namespace.count_copies(SECOND)

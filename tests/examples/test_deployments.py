@@ -15,7 +15,7 @@ from tests.e2e.cluster.policies import selects
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.manifests.deployments import (
     HELM_GUIDE,
-    SCALING_REFERENCE,
+    SCALING_GUIDE,
     parent_chart,
     values_file,
     values_on,
@@ -230,7 +230,7 @@ def test_the_first_hooks_pass_without_a_secret_that_comes_later(
 
 
 def test_the_refusal_of_one_copy_names_the_way_that_the_page_shows(tmp_path: Path) -> None:
-    values = values_on(SCALING_REFERENCE, "COUCHDISCOVER_ALLOW_ONE_COPY")
+    values = values_on(SCALING_GUIDE, "COUCHDISCOVER_ALLOW_ONE_COPY")
     (variable,) = values["couchdiscover"]["env"]
     refused = helm("template", "db", str(CLUSTER_CHART), "--set=config.cluster.n=1")
     assert_failed(refused, f"set {variable['name']} to {variable['value']} in couchdiscover.env")

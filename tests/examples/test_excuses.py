@@ -1,23 +1,27 @@
-"""Guards against an excuse of the random histories that the pages no longer give to users.
+"""Guards against an excuse of the random histories that users are no longer told about.
 
-Each excuse quotes a page. The histories are slow, but these tests are not, so that rewording a
-quoted sentence fails at once.
+Each excuse names the anchor of a limit in docs/reference/limits.md. The histories are slow, but
+these tests are not, so that removing such a limit fails at once.
 """
+
+import re
+from enum import Enum
 
 import pytest
 
+from tests.support.bad_days.limits import Limit as LimitOfBadDays
 from tests.support.histories.limits import Limit
 from tests.support.histories.scaling.faults import Excuse
 from tests.support.manifests.examples import ROOT
 
-
-@pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)
-def test_an_excuse_is_a_documented_limit(limit: Limit) -> None:
-    assert (ROOT / "docs" / "reference" / "limits.md").read_text().count(limit.value) == 1
+PAGE = (ROOT / "docs" / "reference" / "limits.md").read_text()
+ANCHORS = re.findall(r'^\* <a id="([^"]+)"></a>\S', PAGE, re.MULTILINE)
 
 
-@pytest.mark.parametrize("excuse", Excuse, ids=lambda excuse: excuse.name)
-def test_an_excuse_is_a_line_of_our_pages(excuse: Excuse) -> None:
-    pages = ["reference/limits.md", "reference/scaling-reference.md"]
-    pages += ["how-to/moving-data.md", "how-to/restore.md", "how-to/repairs.md"]
-    assert any(excuse.value in (ROOT / "docs" / page).read_text() for page in pages)
+@pytest.mark.parametrize("excuse", [*Limit, *Excuse, *LimitOfBadDays], ids=str)
+def test_an_excuse_names_a_documented_limit(excuse: Enum) -> None:
+    assert excuse.value in ANCHORS
+
+
+def test_each_limit_has_an_anchor_of_its_own() -> None:
+    assert len(set(ANCHORS)) == PAGE.count("\n* ")

@@ -16,7 +16,7 @@ from tests.support.running.runs import form_cluster
 from tests.support.setups.documents import paths_by_pod
 from tests.support.setups.nodes import Make, ask, put, send_request
 
-PAGE = "docs/reference/scaling-reference.md"
+PAGE = "docs/how-to/moving-data.md"
 FIRST = "couchdb-0"
 OLD, NEW = {"value": "old"}, {"value": "new"}
 
@@ -26,7 +26,7 @@ OLD, NEW = {"value": "old"}, {"value": "new"}
 def test_repeating_the_purges_spares_documents_that_were_created_again(
     newest_or_real: Make,
 ) -> None:
-    """The test has a document for each row of the table in docs/reference/scaling-reference.md."""
+    """A purged id can have come back, have been created again with any content, or both."""
     sandbox = form_cluster(newest_or_real(1))
 
     def send(method: str, path: str, body: object = None) -> Any:

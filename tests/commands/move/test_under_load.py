@@ -137,7 +137,7 @@ def run_clients(sandbox: Sandbox) -> Iterator[Clients]:
             thread.join()
     clients.counts["writes"] = len(clients.stored)
     clients.counts["edits: wrong"] = conflicts(sandbox) - before
-    print(dict(clients.counts))  # noqa: T201 - the numbers in docs/reference/scaling-reference.md
+    print(dict(clients.counts))  # noqa: T201 - shows what the clients have noticed
     assert clients.wrong == []
 
 

@@ -1,4 +1,4 @@
-"""Follows the guide and the reference on scaling, with their own commands.
+"""Follows the guide on scaling, with its own commands.
 
 Each test reads the documents at the end, and first shows that a failed step keeps the destructive
 one from happening. kubectl is a stand-in (``tests/support/pages/pasting.py``).
@@ -26,13 +26,10 @@ pytestmark = pytest.mark.slow
 
 GUIDE = "docs/how-to/moving-data.md"
 SHARD_FILES = "docs/how-to/repairs.md"
-REFERENCE = "docs/reference/scaling-reference.md"
 FIRST, SECOND = "couchdb-0", "couchdb-1"
 DOCUMENTS = 40
 
-PLAN_UP = "couchdiscover scale --statefulset couchdb --replicas 4 --dry-run"
 UP = "couchdiscover scale --statefulset couchdb --replicas 4\n"
-PLAN_DOWN = "couchdiscover scale --statefulset couchdb --replicas 3 --dry-run"
 DOWN = "couchdiscover scale --statefulset couchdb --replicas 3\n"
 UNREAD = "couchdiscover scale --statefulset couchdb --replicas 3 \\\n    --remove-unread"
 VERIFY = "couchdiscover check --statefulset couchdb\n"
@@ -44,16 +41,16 @@ FEWER = "couchdiscover scale --statefulset couchdb --replicas 2"
 RENUMBER = "couchdiscover scale --statefulset couchdb --replicas 4 --no-rebalance"
 
 
-def follow(sandbox: Sandbox, start: str, *, page: str = GUIDE, code: int = 0) -> PastedWithRuns:
-    pasted = paste(sandbox, block_of(ROOT / page, start))
+def follow(sandbox: Sandbox, start: str, *, code: int = 0) -> PastedWithRuns:
+    pasted = paste(sandbox, block_of(ROOT / GUIDE, start))
     pasted.runs[-1].expect(code)
     assert bool(pasted.code) == bool(code)
     return pasted
 
 
-def assert_stops(sandbox: Sandbox, start: str, *, page: str = GUIDE) -> None:
+def assert_stops(sandbox: Sandbox, start: str) -> None:
     """Asserts that a block fails at its first couchdiscover, whose option we make invalid."""
-    block = block_of(ROOT / page, start)
+    block = block_of(ROOT / GUIDE, start)
     pasted = paste(sandbox, block.replace("--statefulset couchdb", "--statefulset=A_b", 1))
     assert [ended.code for ended in pasted.runs] == [2]
     assert pasted.code != 0
@@ -80,12 +77,12 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 
 
 @pytest.mark.moves
-@pytest.mark.runs(GUIDE, PLAN_UP, UP, "couchdiscover rebalance")
-@pytest.mark.runs(GUIDE, PLAN_DOWN, DOWN, VERIFY)
+@pytest.mark.runs(GUIDE, UP, "couchdiscover rebalance")
+@pytest.mark.runs(GUIDE, DOWN, VERIFY)
 @pytest.mark.usefixtures("each_shell")
 def test_up_then_free_the_space_then_down(newest_or_real: Make) -> None:
     sandbox = with_large_orders(newest_or_real, 3)
-    follow(sandbox, PLAN_UP, code=3)
+    run(sandbox, "scale", "--replicas=4", "--dry-run").expect(3)
     follow(sandbox, UP)
     put_claim(sandbox, "couchdb-3")
 
@@ -98,7 +95,7 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make) -> None:
     follow(sandbox, "couchdiscover rebalance")
     assert count_files() == 3 * 4
 
-    follow(sandbox, PLAN_DOWN, code=3)
+    run(sandbox, "scale", "--replicas=3", "--dry-run").expect(3)
     (scaled,) = follow(sandbox, DOWN).runs
     assert "unused PVCs: data-couchdb-3." in scaled.last_line
     follow(sandbox, VERIFY)
@@ -123,26 +120,26 @@ def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
 
 
 @pytest.mark.moves
-@pytest.mark.runs(REFERENCE, FEWER)
+@pytest.mark.runs(GUIDE, FEWER)
 @pytest.mark.usefixtures("each_shell")
 def test_fewer_nodes_than_copies(newest_or_real: Make) -> None:
     sandbox = with_large_orders(newest_or_real, 3)
-    follow(sandbox, FEWER, page=REFERENCE, code=6)
+    follow(sandbox, FEWER, code=6)
     assert sandbox.replicas == 3
     configure(sandbox, sandbox.pods, "cluster/n", "2")
-    follow(sandbox, FEWER, page=REFERENCE)
+    follow(sandbox, FEWER)
     assert sandbox.replicas == 2
     assert_has_orders(sandbox)
 
 
 @pytest.mark.moves
-@pytest.mark.runs(REFERENCE, RENUMBER)
+@pytest.mark.runs(GUIDE, RENUMBER)
 @pytest.mark.usefixtures("each_shell")
 def test_number_pods_from_1(newest_or_real: Make) -> None:
     sandbox = with_large_orders(newest_or_real, 3)
-    assert_stops(sandbox, RENUMBER, page=REFERENCE)
+    assert_stops(sandbox, RENUMBER)
     assert FIRST in sandbox.pods
-    follow(sandbox, RENUMBER, page=REFERENCE)
+    follow(sandbox, RENUMBER)
     assert sandbox.pods == ["couchdb-1", "couchdb-2", "couchdb-3"]
     assert_has_orders(sandbox)
 

@@ -90,7 +90,7 @@ def writing_client(sandbox: Sandbox, database: str) -> Iterator[None]:
     finally:
         over.set()
         client.join()
-    # The number is for docs/reference/scaling-reference.md.
+    # The number is for docs/reference/figures.md.
     print(f"{len(acknowledged)} acknowledged writes")  # noqa: T201
     assert len(acknowledged) > 100
     for pod in sandbox.pods:

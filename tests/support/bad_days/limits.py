@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, unique
 
 from tests.support.bad_days.ledger import LOCAL, SECURITY, Register, Value, Write
 
@@ -12,18 +12,19 @@ QUORUM, COPIES = 2, 3
 """How many copies have a write when it is acknowledged, and how many have it in the end."""
 
 
+@unique
 class Limit(Enum):
-    """What couchdiscover does not promise. Each value is a page in docs/reference, and a quote."""
+    """What couchdiscover does not promise. The value is an anchor in docs/reference/limits.md."""
 
-    PEERS_DOWN = "limits.md", "whose peers are all unavailable opens with the copies that it has"
-    FROZEN = "limits.md", "frozen or cut off, but does not restart, stays open while it catches up"
-    BUSY_DOCUMENT = "limits.md", "update continuously can be outdated on a pod that has just become"
-    LOCAL_DOCUMENT_RETURNS = "limits.md", "A local document that was deleted while a pod was down"
-    SECURITY_RESET = "limits.md", "to administrators only, if another pod was down when it was set"
-    NEW_NODE_WITHOUT_DATA = "limits.md", "so new nodes get no existing databases"
-    PURGE_IS_LATE = "limits.md", "can still list a document that was purged while it was down"
-    FILES_STAY = "problems.md", "database is deleted, its files stay behind"
-    PURGE_UNDONE = "scaling-reference.md", "document back from another copy also without a move"
+    PEERS_DOWN = "peers-down"
+    FROZEN = "frozen"
+    BUSY_DOCUMENT = "busy-document"
+    LOCAL_DOCUMENT_RETURNS = "local-document-returns"
+    SECURITY_RESET = "security-reset"
+    NEW_NODE_WITHOUT_DATA = "new-node-without-data"
+    PURGE_IS_LATE = "purge-is-late"
+    FILES_STAY = "files-stay"
+    PURGE_UNDONE = "purge-undone"
 
 
 @dataclass

@@ -2,36 +2,37 @@
 
 A random history can reach a state that couchdiscover cannot handle, such as the loss of a shard's
 last copy. Ignoring such cases ad hoc would hide bugs and leave users uninformed. So the only
-accepted excuses are those in ``Limit``, each of which quotes docs/reference/limits.md.
+accepted excuses are those in ``Limit``, each of which names an anchor in docs/reference/limits.md.
 """
 
 from collections.abc import Collection
-from enum import Enum
+from enum import Enum, unique
 
 from tests.support.running.processes import Result
 
 
+@unique
 class Limit(Enum):
-    """A case in which couchdiscover promises less. The value is a quote from limits.md."""
+    """A case in which couchdiscover promises less. The value is its anchor in limits.md."""
 
-    PEERS_DOWN = "whose peers are all unavailable opens with the copies that it has"
-    NEW_STATEFULSET = "In a StatefulSet's first hour"
-    UNSEEN_CLUSTER = "other pods can join the second cluster"
-    PASSED_OVER = "an empty first pod then stays outside the cluster"
-    FIRST_POD_ALONE = "the first pod can become Ready alone"
-    TWO_CLUSTERS = "It does not merge"
-    RENAMED_VOLUME = "clients must wait until it has finished"
-    NO_WAIT_FOR_COPIES = "A pod does not wait for its copies"
-    READY_WITH_A_WARNING = "A member becomes Ready, with a warning, even if"
-    SINGLE_NODE_MEMBER = "creates its own `_users`"
-    SINGLE_NODE_RENAMED = "assigns copies of a new `_users` to the node's old name"
-    NEW_COOKIE = "needs a restart of all pods at once"
-    PARTITION = "While members cannot reach each other"
-    LAST_COPY = "Only a backup brings back"
-    NEW_SECRET = "Sessions can fail during the rollout of a new"
-    PERUSER_DISABLED = "has disabled `couch_peruser` on all nodes"
-    UNDRAINED = "If the remaining volumes are empty or get lost"
-    EDITED_MEMBERS = "does not undo changes that you make in `_nodes`"
+    PEERS_DOWN = "peers-down"
+    NEW_STATEFULSET = "new-statefulset"
+    UNSEEN_CLUSTER = "unseen-cluster"
+    PASSED_OVER = "passed-over"
+    FIRST_POD_ALONE = "first-pod-alone"
+    TWO_CLUSTERS = "two-clusters"
+    RENAMED_VOLUME = "before-adopt"
+    NO_WAIT_FOR_COPIES = "no-wait-for-copies"
+    READY_WITH_A_WARNING = "ready-with-a-warning"
+    SINGLE_NODE_MEMBER = "single-node-member"
+    SINGLE_NODE_RENAMED = "single-node-renamed"
+    NEW_COOKIE = "new-cookie"
+    PARTITION = "partition"
+    LAST_COPY = "last-copy"
+    NEW_SECRET = "new-secret"
+    PERUSER_DISABLED = "peruser-disabled"
+    UNDRAINED = "undrained"
+    EDITED_MEMBERS = "edited-members"
 
 
 CAUSES_OF_TWO_CLUSTERS = {

@@ -12,7 +12,7 @@ from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import CLUSTER_CHART, to_install
 
 HELM_GUIDE = ROOT / "docs" / "how-to" / "helm.md"
-SCALING_REFERENCE = ROOT / "docs" / "reference" / "scaling-reference.md"
+SCALING_GUIDE = ROOT / "docs" / "how-to" / "moving-data.md"
 
 
 def parent_chart(folder: Path, *aliases: str) -> Path:

@@ -2,10 +2,10 @@
 
 The histories avoid or tolerate some situations that couchdiscover cannot handle, such as a purge
 during a move. So that this hides nothing from users, each such exception is an ``Excuse`` that
-quotes our documentation, and the code that makes the exception refers to it by name.
+names a limit in docs/reference/limits.md, and the code that makes the exception refers to it.
 """
 
-from enum import Enum, StrEnum
+from enum import Enum, StrEnum, unique
 
 
 class Fault(StrEnum):
@@ -49,31 +49,31 @@ def expect(is_true: object, fault: Fault, *details: object) -> None:
     assert is_true, "\n".join(map(str, [fault, *details]))
 
 
+@unique
 class Excuse(Enum):
-    """A situation that the histories avoid or accept. The value is a quote from our
-    documentation."""
+    """A situation that the histories avoid or accept. The value is its anchor in limits.md."""
 
-    PURGE_DURING_MOVE = "avoid purges during a move"
-    WORN_WHILE_AWAY = "is then deleted, all while one pod is down"
-    WORN_IN_A_FILL = "more often than `_revs_limit`"
-    READY_BEFORE_JOIN = "Keep clients away until the pod has joined"
-    PEERS_DOWN = "It can then lack writes that only these peers have"
-    SETTINGS_NOT_REPAIRED = "CouchDB never repairs local documents or `_revs_limit` on a node"
-    LIMIT_DURING_MOVE = "You have changed it during the move"
-    LIMIT_AT_THE_END = "Until its move is finished, a new copy has the default limit"
-    EMPTY_COPIES_ANSWER = "The empty copies answer clients for longer"
-    LAST_COPY = "Only a backup brings back"
-    ONE_VOLUME = "Writes that got status 202 can be"
-    REMOVED_UNREAD = "it could have documents that no other pod has"
-    LAST_WRITES_RETURN = "If the pod returns, CouchDB pushes its last writes"
-    STAYS_DRAINED = "the returning pod is still marked as"
-    NO_REBALANCE = "No `rebalance` follows"
-    UNEVEN = "misses an even placement"
-    BLOCKED_SHARE = "no copy of its range can move back to that pod"
-    NEWLY_BLOCKING = "if you wait, other old files can cause the same warning"
-    BEFORE_ADOPTION = "clients must wait until it has finished"
-    ZONES_AFTER_ADOPT = "afterwards, which sets the zones"
-    PARTIAL_COPY = "an interrupted move, and its database has since been deleted and created again"
-    NEWER_PVC = "repeats the deletions that the restore has undone"
-    OLD_SHARE_RECORD = "record from before the drain there, and skip the rebalance"
-    UNFINISHED_REFILL = "A volume that was being refilled can lack settings and local documents"
+    PURGE_DURING_MOVE = "purge-undone"
+    WORN_WHILE_AWAY = "worn-while-away"
+    WORN_IN_A_FILL = "worn-in-a-fill"
+    READY_BEFORE_JOIN = "ready-before-join"
+    PEERS_DOWN = "peers-down"
+    SETTINGS_NOT_REPAIRED = "settings-not-repaired"
+    LIMIT_DURING_MOVE = "limit-during-move"
+    LIMIT_AT_THE_END = "limit-at-the-end"
+    EMPTY_COPIES_ANSWER = "empty-copies-answer"
+    LAST_COPY = "last-copy"
+    ONE_VOLUME = "status-202"
+    REMOVED_UNREAD = "removed-unread"
+    LAST_WRITES_RETURN = "last-writes-return"
+    STAYS_DRAINED = "stays-drained"
+    NO_REBALANCE = "no-rebalance"
+    UNEVEN = "uneven"
+    BLOCKED_SHARE = "blocked-share"
+    NEWLY_BLOCKING = "newly-blocking"
+    BEFORE_ADOPTION = "before-adopt"
+    ZONES_AFTER_ADOPT = "zones-after-adopt"
+    PARTIAL_COPY = "partial-copy"
+    NEWER_PVC = "newer-pvc"
+    OLD_SHARE_RECORD = "old-share-record"
+    UNFINISHED_REFILL = "unfinished-refill"
