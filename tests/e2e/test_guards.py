@@ -71,7 +71,7 @@ def test_a_rollout_stops_no_pod_while_another_is_down(
     assert uids(namespace) == before
 
     (reader.clone / "repair.yaml").write_text("config: {log: {level: notice}}")
-    reader.follow(UPGRADES, REPAIR, POD=FIRST)
+    reader.follow(UPGRADES, REPAIR, POD=FIRST, PODS="3", NEW_IMAGE=cluster.couchdb_image)
     pods = sorted(namespace.get("pods", PODS)["items"], key=lambda pod: pod["status"]["startTime"])
     assert [pod["metadata"]["name"] for pod in pods] == [FIRST, LAST, "db-couchdb-1"]
     assert namespace.ask(LAST, "/orders/first")["_id"] == "first"
