@@ -12,7 +12,7 @@ import pytest
 
 from couchdiscover.commands.move.observe import MAX_CLOCK_SKEW_SECONDS
 from couchdiscover.commands.move.phases import REQUEST_SECONDS
-from couchdiscover.couch.reader import MOVE_RECORD
+from couchdiscover.couch.records import MOVE_RECORD
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.checks.advice import advised, assert_readable, stored_documents, succeed

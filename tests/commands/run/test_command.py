@@ -4,7 +4,7 @@ Neither failure should keep a verified member from becoming Ready, but neither m
 clients before it has joined the cluster.
 """
 
-from couchdiscover.couch.reader import VOLUME_MARKER
+from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover.engine.runner import TRIES
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API

@@ -18,7 +18,7 @@ import pytest
 import requests
 from requests.auth import HTTPBasicAuth
 
-from couchdiscover.couch.reader import VOLUME_MARKER
+from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover_sandbox.couchdb.config import hash_password
 from couchdiscover_sandbox.http import Request
 from couchdiscover_sandbox.manifests import add
