@@ -36,14 +36,15 @@ def test_documents_users_and_permissions_return(real_sandbox: Make, tmp_path: Pa
 
     def copy(source: str, target: str) -> list[str]:
         variables = {"SERVER": url_of(server), "FROM": source, "TO": target}
-        return Shell(tmp_path).paste(block_of(ROOT / PAGE, COPY), **variables).out.splitlines()
+        block = f'{block_of(ROOT / PAGE, COPY)}\necho "code $?"'
+        return Shell(tmp_path).paste(block, **variables).out.splitlines()
 
-    assert copy(url_of(original), "http://127.0.0.1:1") == [
-        "_users: FAILED",
-        "shop%2Forders: FAILED",
-    ]
+    down = "http://127.0.0.1:1"
+    assert copy(down, url_of(server)) == ["code 1"]
+    assert copy(url_of(original), down) == ["_users: FAILED", "shop%2Forders: FAILED", "code 1"]
     for source, target in ((original, server), (server, new)):
-        assert copy(url_of(source), url_of(target)) == ["_users: 2 2", "shop%2Forders: 1 1"]
+        lines = copy(url_of(source), url_of(target))
+        assert lines == ["_users: 2 2", "shop%2Forders: 1 1", "code 0"]
 
     assert send_request(new, POD, f"{ORDERS}/one/note").content == b"hi"
     assert ask(new, POD, f"{ORDERS}/_security") == SECURITY
