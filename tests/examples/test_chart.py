@@ -156,7 +156,8 @@ def test_no_volume_is_deleted(example: Path) -> None:
 
 def test_an_upgrade_may_form_the_cluster() -> None:
     """After a failed installation, the next try is an upgrade."""
-    assert "--cluster-state=auto" in helm("template", "db", str(CHART), "--is-upgrade").stdout
+    text = helm("template", "db", str(CHART), "--is-upgrade").stdout
+    assert ("--phase=after" in text, "--cluster-state" in text) == (True, False)
 
 
 @pytest.mark.parametrize("value", ["rebalanse=true", "clusterState=new", "statefulset=A_b"])

@@ -100,7 +100,9 @@ def test_the_config(tmp_path: Path) -> None:
     (tmp_path / "values.json").write_text(json.dumps({"config": config}))
     only = "--show-only=templates/configmap.yaml"
     text = helm("template", "db", str(CLUSTER_CHART), f"--values={tmp_path}/values.json", only)
-    assert parse_ini(yaml.safe_load(text.stdout)["data"]["chart.ini"]) == {
+    maps = (each.get("data") or {} for each in yaml.safe_load_all(text.stdout))
+    (ini,) = (data["chart.ini"] for data in maps if "chart.ini" in data)
+    assert parse_ini(ini) == {
         "chttpd": {"require_valid_user": "true", "require_valid_user_except_for_up": "true"},
         "couchdb": {"max_document_size": "50000000"},
         "log": {},
@@ -146,19 +148,22 @@ def test_the_hook_generates_what_the_secret_lacks(make_sandbox: Make) -> None:
             assert source["key"] in sandbox.api.get("Secret", "default", source["name"])["data"]
 
 
-def test_only_the_job_for_the_secret_may_change_something() -> None:
+def test_only_the_job_for_the_secret_may_change_more_than_the_record_of_the_cluster() -> None:
     objects = render(CLUSTER_CHART)
     accounts = {
         name: pod["spec"]["serviceAccountName"]
         for name, obj in objects.items()
         if (pod := pod_of(obj))
     }
-    verbs = {
-        name: {verb for rule in rules_of(objects, account) for verb in rule["verbs"]}
+    changes = {
+        (name == SECRETS, verb, *rule["resources"], *rule.get("resourceNames", ()))
         for name, account in accounts.items()
+        for rule in rules_of(objects, account)
+        for verb in {*rule["verbs"]} - {"get", "list"}
     }
-    assert verbs.pop(SECRETS) == {"get", "list", "create"}
-    assert set().union(*verbs.values()) == {"get", "list"}
+    assert {change[1] for change in changes if change[0]} == {"create"}
+    state = False, "patch", "configmaps", "db-couchdb-state"
+    assert {change for change in changes if not change[0]} == {state}
 
 
 def test_a_variable_of_the_user_does_not_steer_the_job_for_the_secret(make_sandbox: Make) -> None:

@@ -67,10 +67,10 @@ def assert_advice(ended: Result, code: int, advice: str) -> None:
 
 def test_a_kubeconfig_is_corrected(remote: Remote) -> None:
     impersonating = remote.config(**{"as": "somebody"})
-    assert_advice(remote.run(impersonating), 2, "Use a context with a token")
+    assert_advice(remote.run(impersonating), 2, "`as`. Use a token")
     without_server = remote.config()
     del without_server["clusters"][0]["cluster"]["server"]
-    assert_advice(remote.run(without_server), 2, "Add its URL")
+    assert_advice(remote.run(without_server), 2, "has no server. Correct the file")
     assert remote.run(remote.config()).code == 0
 
 

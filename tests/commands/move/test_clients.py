@@ -415,7 +415,7 @@ def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
 def test_clients_purge_and_update_between_two_runs(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_fill_marker: bool
 ) -> None:
-    """The file has no holds, so the purge makes it start over.
+    """The purge makes the file start over.
 
     Without the fill marker, it could be an old copy with documents of its own.
     """
@@ -429,7 +429,8 @@ def test_clients_purge_and_update_between_two_runs(
     ended = run(database.sandbox, *DRAIN)
     assert ended.code == (0 if has_fill_marker else 6)
     # A client could create d2 again, so we must not repeat its purge.
-    assert not [one for one in ended.requests if one.path.endswith("/_purge")]
+    purges = [one.request.json() for one in ended.requests if one.path.endswith("/_purge")]
+    assert [purge for purge in purges if any(purge.values())] == []
     assert [database.send("GET", name)["error"] for name in ("d1", "d2")] == ["not_found"] * 2
     assert not is_marked(database)
 

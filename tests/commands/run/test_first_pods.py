@@ -67,11 +67,12 @@ def test_start_alone_lets_the_first_pod_become_ready(make_sandbox: Make, has_add
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_empty_pods_become_ready_if_all_of_them_answer(make_sandbox: Make, size: int) -> None:
+def test_empty_pods_of_an_old_statefulset_wait_for_a_person(make_sandbox: Make, size: int) -> None:
     sandbox = start_in_order(make_sandbox(size))
     make_statefulset_old(sandbox)
     sandbox.network.skip(60)  # former members have had time to connect
-    assert [run(sandbox, pod=pod).code for pod in sandbox.pods] == [0] * size
+    assert [run(sandbox, pod=pod).reason for pod in sandbox.pods] == ["volumes_empty"] * size
+    assert [run(sandbox, "--start-alone", pod=pod).code for pod in sandbox.pods] == [0] * size
     assert run(sandbox, "check").code == 0
 
 

@@ -144,9 +144,14 @@ def test_the_cookie_is_changed_while_all_pods_are_down(make_sandbox: Make) -> No
 def test_a_new_statefulset_with_two_versions_accepts_all_logins(
     make_sandbox: Make, newer: str, in_pods: bool
 ) -> None:
-    """The cluster is finished through a node whose password hash all nodes can read."""
-    sandbox = make_sandbox(3, version=OLD, pod_options={newer: {"version": NEW}})
-    for ended in run_together(sandbox, sandbox.pods if in_pods else [None]):
-        ended.expect(0)
-    assert_logins(sandbox)
+    """The cluster is finished through a node whose password hash all nodes can read.
+
+    With a configured secret, CouchDB must copy no settings, so each release keeps its own hash.
+    """
+    for secret in ("a-configured-secret", ""):
+        options = {newer: {"version": NEW}}
+        sandbox = make_sandbox(3, version=OLD, pod_options=options, secret=secret)
+        for ended in run_together(sandbox, sandbox.pods if in_pods else [None]):
+            ended.expect(0)
+        assert_logins(sandbox)
     assert_ready(sandbox)

@@ -290,7 +290,8 @@ class Guard:
             )
             return "" if is_allowed else "a shard map contains the file"
         files = [other.volume.file(path) for other in self._nodes.values() if other is not node]
-        known = [file.settings.get(part) for file in files if file]
+        default = 1000 if part == "_revs_limit" else None
+        known = [file.settings.get(part, default) for file in files if file]
         return "" if request.json() in [*known, ADMINS_ONLY] else "no other copy has this value"
 
     def _check_marker(self, node: Node) -> str:

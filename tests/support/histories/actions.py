@@ -349,6 +349,8 @@ class Actions:
         elif created := self._created_after_restore(text):
             for database in created:
                 self.clients.delete(self.cluster.ready_pods[0], database)
+        elif "or begin again" in text:
+            self.referee.command("run --start-alone")
         elif "`couchdiscover adopt`" in text:
             answer = said(self.adopt())
             if not self._change_settings(answer):

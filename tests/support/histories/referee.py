@@ -76,7 +76,7 @@ class Referee:
         served = {other: clients.served(other) for other in cluster.ready_pods}
         guard = Guard(cluster, self._admissions)
         with self._excused_sessions(), cluster.short_waits(seconds):
-            result = run(cluster, command, pod=pod, **self._variables(pod))
+            result = run(cluster, *command.split(), pod=pod, **self._variables(pod))
         cluster.intercept = None
         cluster.publish()
         self.last = result

@@ -184,7 +184,9 @@ def test_a_second_cluster_on_an_old_statefulset_is_reported(
         put(sandbox, "couchdb-1", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}", {})
     refused = run(sandbox, "--cluster-state=existing")
     refused.expect(6, reason="volumes_empty", written=set())
-    ended = run(sandbox)
+    if not half_joined:
+        run(sandbox).expect(6, reason="volumes_empty", written=set())
+    ended = run(sandbox, "--start-alone")
     ended.expect(0)
     assert ended.json["warnings"]
     assert run(sandbox, "--cluster-state=existing").code == 0
