@@ -157,7 +157,8 @@ def test_no_volume_is_deleted(example: Path) -> None:
 def test_an_upgrade_may_form_the_cluster() -> None:
     """After a failed installation, the next try is an upgrade."""
     text = helm("template", "db", str(CHART), "--is-upgrade").stdout
-    assert ("--phase=after" in text, "--cluster-state" in text) == (True, False)
+    hooks = [part for part in text.split("\n---\n") if "--phase=after" in part]
+    assert ["--cluster-state" in hook for hook in hooks] == [False]
 
 
 @pytest.mark.parametrize("value", ["rebalanse=true", "clusterState=new", "statefulset=A_b"])
