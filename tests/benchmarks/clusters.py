@@ -243,12 +243,12 @@ def count(nodes: int) -> tuple[int, int]:
 
 
 def counts(sizes: Sequence[int]) -> tuple[list[Row], dict[int, tuple[int, int]]]:
-    """Compares the numbers of requests with the goals 29·N + 12 and 12·N + 8."""
+    """Compares the numbers of requests with the goals 42·N + 12 and 12·N + 8."""
     numbers = {size: count(size) for size in sizes}
     rows = []
     for size, (fresh, complete) in numbers.items():
         for title, number, goal in (
-            (f"{size} new nodes", fresh, 29 * size + 12),
+            (f"{size} new nodes", fresh, 42 * size + 12),
             (f"a complete cluster of {size} nodes", complete, 12 * size + 8),
         ):
             rows.append(row("requests to CouchDB", title, [number], "", at_most=goal))

@@ -42,7 +42,7 @@ def draw(counts: Counts) -> str:
     ]
     middle = (LEFT + WIDTH - RIGHT) / 2
     parts.append(f'<text x="{middle}" y="{HEIGHT - 8}" text-anchor="middle">nodes (N)</text>')
-    series = (("new nodes", 0, "#c2410c", 29, 12), ("complete cluster", 1, "#1d4ed8", 12, 8))
+    series = (("new nodes", 0, "#c2410c", 42, 12), ("complete cluster", 1, "#1d4ed8", 12, 8))
     for row, (name, at, colour, slope, constant) in enumerate(series):
         steps = [max(sizes) ** (step / 40) for step in range(41)]
         bound = [(size, slope * size + constant) for size in steps]

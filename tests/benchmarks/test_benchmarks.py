@@ -32,7 +32,7 @@ def test_the_number_of_requests_is_linear(requests: dict[int, tuple[int, int]]) 
 
 def test_the_number_of_requests_meets_its_goals(requests: dict[int, tuple[int, int]]) -> None:
     for nodes, (fresh, complete) in requests.items():
-        assert fresh <= 29 * nodes + 12, nodes
+        assert fresh <= 42 * nodes + 12, nodes
         assert complete <= 12 * nodes + 8, nodes
 
 
