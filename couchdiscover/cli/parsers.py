@@ -28,7 +28,7 @@ def _invalid(text: str, advice: str) -> typer.BadParameter:
 def duration(text: str) -> float:
     """Converts a duration such as ``90``, ``5m0s`` or ``1h30m`` to seconds.
 
-    The forms are those of Go, which kubectl and Helm accept, and a bare number of seconds.
+    It accepts what kubectl and Helm accept, such as ``1h30m``, and a plain number of seconds.
     """
     spelled = text.strip() + ("s" if re.fullmatch(_NUMBER, text.strip()) else "")
     seconds = sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(spelled))

@@ -145,7 +145,8 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
             if _PLACEHOLDER.fullmatch(value.text):
                 source = f"{password.source} (likely cause: {variable} looks like a placeholder)"
                 placeholder_source = value.source
-            elif value.text.startswith("\N{BOM}"):  # we keep it, because CouchDB can have it too
+            elif value.text.startswith("\N{BOM}"):
+                # We do not strip it: CouchDB can have read its password from the same Secret.
                 source = f"{password.source} (likely cause: {variable} has a byte order mark)"
         credentials = Credentials(user.text, password.text, source, former)
         return Administrator(credentials, placeholder_source)

@@ -106,7 +106,7 @@ def test_a_pod_does_not_start_an_old_release_on_a_newer_volume(
     """The cluster has only one image of CouchDB, so a folder makes it look like 3.3."""
     install(namespace, cluster, "replicas=1")
     if namespace.ask(FIRST, "/")["version"].startswith("3.3"):
-        pytest.skip("needs an image of CouchDB 3.5")
+        pytest.skip("needs CouchDB 3.5, because 3.3 writes no files that an older release empties")
     mount = {"name": "old", "mountPath": "/opt/couchdb/lib/couch-3.3.3"}
     containers = [{"name": "copy-config", "volumeMounts": [mount]}]
     pod = {"volumes": [{"name": "old", "emptyDir": {}}], "initContainers": containers}
