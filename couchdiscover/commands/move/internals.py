@@ -155,8 +155,8 @@ def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Re
     D:
 
     * With a fill placeholder for a move from D to C: D to C, which is the fill, and A and B to D.
-      Only D sends to C, so the new file has a single source, which lets us purge outdated
-      revisions from it (``apply/outdated.py``).
+      Only D sends to C, so the new file has a single source, which lets us replace outdated
+      revisions in it (``apply/outdated.py``).
     * With a quorum placeholder, a ring: A to B, B to D, and D to A. That way each receiver already
       stores the range, so no stray file is created. A single copy replicates to itself.
 

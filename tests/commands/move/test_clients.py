@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.commands.move.apply import file_settings, fills
+from couchdiscover.commands.move.apply import copies, file_settings, fills, links
 from couchdiscover.commands.move.copied_values import ValuePair
 from couchdiscover.commands.move.old_files import FILL_MARKER
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
@@ -346,7 +346,7 @@ def test_dropping_copies_warns_if_no_revision_decides(
 # --- revisions that the source has lost ---
 
 
-def delete_after_many_updates(database: Database) -> None:
+def delete_after_many_updates(database: Database, position: int = 1011) -> None:
     """The history of the deletion no longer reaches back to the first revision."""
     sandbox = database.sandbox
     shard_map = sandbox.node(FIRST).map_of(database.name)
@@ -354,7 +354,7 @@ def delete_after_many_updates(database: Database) -> None:
     ((range_, names),) = shard_map.by_range.items()
     for node in (sandbox.network.nodes[name] for name in names if name in sandbox.network.nodes):
         file = node.volume.shards[shard_map.path(range_)]
-        file.put(Document("d1", (Revision(1011, "f" * 32, ("e" * 32,), {}, deleted=True),)))
+        file.put(Document("d1", (Revision(position, "f" * 32, ("e" * 32,), {}, deleted=True),)))
     sandbox.network.acknowledged[database.name, shard_map.suffix, "d1"] = None
 
 
@@ -381,20 +381,44 @@ def is_waiting(database: Database) -> Callable[[], bool]:
     return is_due
 
 
-@pytest.mark.parametrize("is_purged", [True, False])
+@pytest.mark.parametrize("is_replaced", [True, False])
 @pytest.mark.in_ci
 def test_a_busy_document_stays_deleted(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, is_purged: bool
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, is_replaced: bool
 ) -> None:
     database = with_index_wait(make_sandbox, monkeypatch)
     act_once(database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
-    if is_purged:
-        assert run(database.sandbox, *DRAIN).code == 0
+    if is_replaced:
+        ended = run(database.sandbox, *DRAIN).expect(0)
+        assert not [one for one in ended.requests if one.path.endswith("/_purge")]
         assert database.send("GET", "d1")["reason"] == "deleted"
     else:
-        monkeypatch.setattr(fills, "purge_outdated", lambda *_: None)
+        monkeypatch.setattr(fills, "replace_outdated", lambda *_: None)
         with pytest.raises(AssertionError, match=r"d1 is \{\}, but None was acknowledged"):
             run(database.sandbox, *DRAIN)
+
+
+@pytest.mark.parametrize(("refusals", "code"), [(1, 0), (100, 3)])
+@pytest.mark.in_ci
+def test_a_copy_that_keeps_an_outdated_revision_begins_again(
+    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, refusals: int, code: int
+) -> None:
+    """As if ``validate_doc_update`` refused our write, while the document is busy in each fill."""
+    database, worn = with_index_wait(make_sandbox, monkeypatch), list[int]()
+    monkeypatch.setattr(links, "LONGEST_LINK", 0)
+    add_to_maps = copies._add_to_maps
+
+    def wear_out_first(*arguments):
+        if len(worn) < refusals:
+            worn.append(1011 * (len(worn) + 1))
+            database.sandbox.network.sleep(10)  # the new copy replicates back 5 s after a change
+            delete_after_many_updates(database, worn[-1])
+        return add_to_maps(*arguments)
+
+    monkeypatch.setattr(copies, "_add_to_maps", wear_out_first)
+    ended = run(database.sandbox, *DRAIN).expect(code)
+    assert ("Raise that limit" in ended.last_line) is bool(code)
+    assert database.send("GET", "d1")["reason"] == "deleted"
 
 
 def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(

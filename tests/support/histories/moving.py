@@ -69,8 +69,6 @@ class Clients:
         """The revisions that the feed has shown."""
         self.conflicts = set[str]()
         """The documents that also have the revision ``CONFLICT``."""
-        self.busy = set[str]()
-        """The documents with more updates than ``_revs_limit``, which views may lack."""
         self.faults: list[str] = []
         self.purges_often = True
         """Whether the everyday changes include purges, which keep a move from ending."""
@@ -162,7 +160,6 @@ class Clients:
             document = {"_id": name, "_deleted": deletes, "_revisions": revisions}
             self.doubtful.add(name)
             self._live.remove(name)  # also if it still exists, so that it is not chosen again
-            self.busy.add(name)
             if self._send("/_bulk_docs", {"docs": [document], "new_edits": False}) is not None:
                 self.revisions[name] = f"{revisions['start']}-{history[0]}"
                 self.doubtful.remove(name)
@@ -259,7 +256,7 @@ class History:
         if "--copy-files" in words:
             refusals = [line for line in ended.err.splitlines() if "Cannot copy" in line]
             assert all("has had purges" in line for line in refusals)
-            assert refusals or not self._has_purges, ended.err  # our own purge can cause one, too
+            assert bool(refusals) is self._has_purges, ended.err
             assert ("Copied the files of " in ended.err) is not self._has_purges, ended.err
         assert "Restarted CouchDB" in ended.err or words[0] != "drain", ended.err
         return ended
@@ -297,7 +294,7 @@ class History:
         clients.pods = [FIRST]
 
     def add_old_documents(self) -> None:
-        """Adds documents that ``disturb`` changes so often that the move has to purge."""
+        """Adds documents that ``disturb`` changes more often than ``_revs_limit``."""
         self.clients.write(self.clients.new_names("old", 100))
         self.wait_for_checkpoints()
 
@@ -331,10 +328,9 @@ class History:
         faults = [*self._wrong_revisions(), *clients.faults]
         self._put_designs("again", f"{MAP} // another signature")
         old, new = self._read_views("by"), self._read_views("again")
-        may_lack = clients.busy
         for copy in old:
             extra = [*old[copy] - new[copy]][:5]
-            missing = [row for row in new[copy] - old[copy] if row.split()[0] not in may_lack][:5]
+            missing = [*new[copy] - old[copy]][:5]
             if extra or missing:
                 faults.append(f"wrong view in {copy}: {extra=}, {missing=}")
         clients.follow()

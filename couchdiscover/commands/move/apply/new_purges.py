@@ -18,22 +18,18 @@ from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Transfer
 
 
-def has_new_purges(source: Reading, known: int, own: int = 0) -> bool:
-    """Whether a client has purged since the source had ``known`` purges, which is 0 if unknown.
-
-    ``own`` is how many outdated revisions we have purged from the target since, which CouchDB
-    replicates to the source.
-    """
-    if not known and not own:
+def has_new_purges(source: Reading, known: int) -> bool:
+    """Whether a client has purged since the source had ``known`` purges, which is 0 if unknown."""
+    if not known:
         return source.has_had_purges  # its count can have fallen back to 0
-    return not known <= source.counts.purges <= known + own
+    return source.counts.purges != known
 
 
 def require_no_purges(context: MoveContext, sources: Mapping[Transfer, Reading]) -> None:
     """Deletes a target whose source has had a new purge, and then raises CouchFailure."""
     fills = context.journal.fills
     for (source, target), reading in sources.items():
-        if has_new_purges(reading, fills.single_source[target].purges, fills.own_purges[target]):
+        if has_new_purges(reading, fills.single_source[target].purges):
             stop_fills(context.readers, fills.running)
             delete_unmapped(context, target)
             raise CouchFailure(f"{source.file.path} has had a purge, so its copy begins again")
