@@ -45,7 +45,7 @@ long parts that need COUCHDB_HOME:
   scale-large       three nodes to four [300000 documents]
   drain-indexes     a drain of one of four nodes [600 databases]
   copy-files        the first phase of a move, with and without --copy-files [240000 documents]
-  purges            the first phase of a move, with and without purges [240000 documents]
+  purges            a whole rebalance, with and without purges [240000 documents]
 
 long parts that need a cluster, so put `python -m tests.e2e.cluster` before the command:
   charts            an installation, an upgrade, a replaced pod and a changed setting
@@ -166,7 +166,7 @@ def long_parts(
 
     return {
         "copy-files": lambda: nodes().documents(size or 240_000),
-        "purges": lambda: nodes().purges(size or 240_000),
+        "purges": lambda: nodes().purges(size or 240_000, turns.other),
         "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
         "checkpoints": lambda: databases.with_checkpoints(turns, size or 10_000),
         "refill": lambda: starts.refill(turns, size or 1500, home()),

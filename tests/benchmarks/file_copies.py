@@ -1,7 +1,7 @@
 """Measures how long a fourth node needs until its new copies are filled and indexed.
 
-That is the first phase of a move. The later phases mostly wait, so each run is ended after it. The
-data takes minutes to write and to index, so it is built once, and each run starts from that state.
+That is the first phase of a move. The later phases mostly wait, so only the part ``purges`` runs
+them. The data takes minutes to write, so it is built once, and each run starts from that state.
 """
 
 import os
@@ -155,15 +155,18 @@ class Nodes:
             ),
         ]
 
-    def purges(self, size: int) -> list[Row]:
+    def purges(self, size: int, against: Path | None) -> list[Row]:
         """Shows what it costs that a range forgets its purges before it moves."""
-        data, move = Data(size, has_purges=True), partial(_rebalance, False)
-        results = self._measure({"with purges": (data, move), NO_PURGES: (Data(size), move)})
-        return (
-            _rows(data.title, TIME, results, lambda fill: fill.seconds, {NO_PURGES: 2})
-            if results
-            else []
-        )
+        data, move = Data(size, has_purges=True), partial(_whole_rebalance, HERE)
+        cases: dict[str, tuple[Data, Move]] = {
+            "with purges": (data, move),
+            NO_PURGES: (Data(size), move),
+        }
+        if against:
+            cases[f"{NO_PURGES}, {against.name}"] = Data(size), partial(_whole_rebalance, against)
+        if not (results := self._measure(cases)):
+            return []
+        return _rows(data.title, "a rebalance", results, lambda f: f.seconds, {NO_PURGES: 2})
 
     def _measure(self, cases: Mapping[str, tuple[Data, Move]]) -> dict[str, list[Fill]]:
         """Without turns, it only fills the cache."""
@@ -217,10 +220,14 @@ def _couchdb_seconds(sandbox: Sandbox) -> float:
 
 
 @contextmanager
-def _running(sandbox: Sandbox, *words: str) -> Iterator["subprocess.Popen[str]"]:
-    variables = {**os.environ, **sandbox.environment(), "PYTHONPATH": str(HERE)}
+def _running(
+    sandbox: Sandbox, *words: str, checkout: Path = HERE
+) -> Iterator["subprocess.Popen[str]"]:
+    variables = {**os.environ, **sandbox.environment(), "PYTHONPATH": str(checkout)}
     streams: Any = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE, "text": True}
-    with subprocess.Popen([*COUCHDISCOVER, *words], cwd=HERE, env=variables, **streams) as process:
+    with subprocess.Popen(
+        [*COUCHDISCOVER, *words], cwd=checkout, env=variables, **streams
+    ) as process:
         try:
             yield process
         finally:
@@ -244,6 +251,15 @@ def _rebalance(seeds: bool, sandbox: Sandbox) -> Fill:
     (began, used_before), (ended, used) = readings
     memory = int(status.partition("VmHWM:")[2].split()[0]) / 1024
     return Fill(ended - began, used - used_before, memory, _count_seeds(log, seeds))
+
+
+def _whole_rebalance(checkout: Path, sandbox: Sandbox) -> Fill:
+    began = time.monotonic()
+    with _running(sandbox, "rebalance", "--timeout=30m", checkout=checkout) as process:
+        log = process.communicate()[1]
+    if process.returncode:
+        raise RuntimeError(f"The move has failed:\n{log}")
+    return Fill(time.monotonic() - began)
 
 
 def _count_seeds(log: str, expected: bool) -> int:

@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import pushed_seq
 from couchdiscover.commands.move import phases, seeding
-from couchdiscover.commands.move.apply import copies, file_copy, maps, purges, seeds
+from couchdiscover.commands.move.apply import copies, file_copy, maps, seeds
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Copy, FileInfo
+from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.kube import shell
 from tests.support.setups.large_database import pending_changes
 
@@ -112,9 +113,9 @@ def die_before_the_edit() -> None:
 
 
 def die_while_forgetting() -> None:
-    """Kills the run when only the first copy of a range has forgotten its purges."""
-    compact = purges._compact
-    setattr(purges, "_compact", lambda *arguments: (compact(*arguments), _die()))  # noqa: B010
+    """Kills the run when only the first copy of a range is made to forget its purges."""
+    compact = NodeWriter.compact
+    NodeWriter.compact = lambda *arguments: (compact(*arguments), _die())
 
 
 def die_after_the_edit() -> None:
