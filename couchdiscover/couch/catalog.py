@@ -12,6 +12,12 @@ from array import array
 from collections.abc import MutableSequence, Sequence
 from threading import Lock
 
+from couchdiscover.couch.answers import NoAnswer
+
+MAX_BYTES, BYTES_BESIDE_NAME = 48 * 2**20, 90
+"""The memory that all databases may take here, and what one needs in addition to its name. That is
+enough for 350,000 names of 40 characters, and fits into our container of 128 MiB."""
+
 _FREE = -1
 
 
@@ -42,7 +48,7 @@ class Catalog:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._names = list[str]()
+        self._names, self._bytes = list[str](), 0
         self._suffixes = _Texts()
         # A hash table from names to numbers, with linear probing, which is at most half full. A
         # dict would need 6 MiB more for 100,000 databases, because it makes each number an object.
@@ -80,6 +86,9 @@ class Catalog:
             return self._append(name, suffix) if number is None else number
 
     def _append(self, name: str, suffix: str) -> int:
+        self._bytes += BYTES_BESIDE_NAME + len(name) + len(suffix)
+        if self._bytes > MAX_BYTES:
+            raise NoAnswer(f"answer too large (over {len(self)} databases)")
         number = self._suffixes.append(suffix)
         self._names.append(name)
         self._last_revisions.append(self._no_revision)

@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 from msgspec import Raw, Struct, json
 
 from couchdiscover.couch.answers import Document
+from couchdiscover.net.http import whole_body
 
 
 class LocalDocument:
@@ -68,7 +69,7 @@ _in_use = WeakValueDictionary[bytes, LocalDocument]()
 
 def local_rows_in(chunks: Iterable[bytes]) -> list[LocalRow]:
     """Parses a response to ``_local_docs?include_docs=true``. Raises msgspec.DecodeError."""
-    rows = json.decode(b"".join(chunks), type=_RawRows).rows
+    rows = json.decode(whole_body(chunks), type=_RawRows).rows
     return [LocalRow(row.key, _shared(bytes(row.doc))) for row in rows]
 
 

@@ -59,6 +59,21 @@ def test_an_upgrade_is_refused_while_pvcs_are_being_deleted(
     assert uids(namespace) == before
 
 
+def test_only_the_database_whose_only_copy_is_lost_is_named(namespace, cluster):
+    install(namespace, cluster)
+    assert namespace.ask(FIRST, "/single?n=1&q=6", "PUT")["ok"]
+    namespace.ask(FIRST, "/single/_bulk_docs", "POST", {"docs": [{}] * 60})
+    namespace.kubectl("delete", "pvc", f"data-{LAST}", "--wait=false")
+    namespace.replace(LAST)
+    assert namespace.count_own_documents(LAST, "orders") == 1
+    assert cluster.helm("test", "db").returncode != 0
+    log = namespace.kubectl("logs", "db-couchdiscover-test")
+    assert "lost with their volumes: single. Copy only these databases" in log
+    assert namespace.ask(LAST, "/orders/second", "PUT", {})["ok"]
+    assert namespace.ask(FIRST, "/single", "DELETE")["ok"]
+    cluster.succeed("test", "db")
+
+
 @pytest.mark.runs(UPGRADES, REPAIR)
 def test_a_rollout_stops_no_pod_while_another_is_down(
     namespace: Namespace, cluster: ClusterRelease, reader: Reader

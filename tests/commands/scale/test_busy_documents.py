@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.moves]
 FIRST = "couchdb-0"
 VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
 ONLY_OWNERS = {"validate_doc_update": "function (doc) { if (doc.owner) throw {forbidden: 'no'} }"}
-FILE = {"a.txt": {"content_type": "text/plain", "data": "YWFh"}}
+FILE = {"a.txt": {"content_type": "text/plain", "data": "YWFh", "revpos": 1}}
 OTHER_FILE = {"b.txt": {"content_type": "text/plain", "data": "YmJi"}}
 SAME_FILE = {"a.txt": {"stub": True, "revpos": 1}}
 
