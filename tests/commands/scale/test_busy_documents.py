@@ -83,8 +83,9 @@ def test_busy_documents_keep_their_leaves_and_their_rows(real_sandbox):
         copies = paths_by_pod(sandbox, name)
         assert len(copies) == 3
         for pod, path in copies:
-            found = ask(sandbox, pod, f"{path}/busy?open_revs=all")
+            changes = ask(sandbox, pod, f"{path}/_changes?style=all_docs")["results"]
+            (found,) = (change["changes"] for change in changes if change["id"] == "busy")
             rows = ask(sandbox, pod, f'{path}/_design/by/_view/all?key="busy"')["rows"]
-            assert {leaf["ok"]["_rev"] for leaf in found} == leaves[name], (name, pod)
+            assert {leaf["rev"] for leaf in found} == leaves[name], (name, pod)
             assert len(rows) == (name != "deleted"), (name, pod)
             assert ask(sandbox, pod, path)["purge_seq"] == 0, (name, pod)
