@@ -421,6 +421,19 @@ def test_a_copy_that_keeps_an_outdated_revision_begins_again(
     assert database.send("GET", "d1")["reason"] == "deleted"
 
 
+@pytest.mark.in_ci
+def test_a_document_that_becomes_busy_during_a_long_fill_stays_deleted(make_sandbox):
+    database = Database(make_sandbox, 3, documents=600)
+    replication = database.sandbox.network.replication
+    replication.batch, replication.fill_rate = 1, 1
+    done = act_once(
+        database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database)
+    )
+    run(database.sandbox, *DRAIN).expect(0)
+    assert done == [True]
+    assert database.send("GET", "d1")["reason"] == "deleted"
+
+
 def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
     make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:

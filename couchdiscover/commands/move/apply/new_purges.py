@@ -20,9 +20,8 @@ from couchdiscover.couch.shards import Transfer
 
 def has_new_purges(source: Reading, known: int) -> bool:
     """Whether a client has purged since the source had ``known`` purges, which is 0 if unknown."""
-    if not known:
-        return source.has_had_purges  # its count can have fallen back to 0
-    return source.counts.purges != known
+    # A compaction can make the count fall back to 0.
+    return source.counts.purges != known if known else source.has_had_purges
 
 
 def require_no_purges(context: MoveContext, sources: Mapping[Transfer, Reading]) -> None:
