@@ -106,13 +106,18 @@ def test_a_run_with_purges_is_killed_around_the_edit_of_the_shard_map(
 def test_the_copy_that_remembers_the_most_purges_loses_its_volume(make_nodes: Make) -> None:
     """The other copies have forgotten these purges, so they would have applied them again."""
     history = History(make_nodes(4), q=1, purges=True)
-    keeper, source, _ = sorted(history.owners())
+    sandbox, (keeper, source, _) = history.sandbox, sorted(history.owners())
     history.clients.pods, words = [source], ("drain", f"--pod={source}")
     with history.busy():
         assert history.start(*words, patches="die_when_filled").wait(600).code == KILLED
         history.sandbox.network.sleep(10)  # the new copy replicates back 5 s after a change
-        history.sandbox.lose_volume(keeper)
-        run(history.sandbox, pod=keeper).expect(0)
+        sandbox.starts_closed = True  # or the empty copy would answer the clients until `run`
+        sandbox.stop(keeper)
+        sandbox.lose_volume(keeper)
+        sandbox.initialize(keeper)
+        sandbox.start(keeper)
+        run(sandbox, pod=keeper).expect(0)
+        sandbox.end_initialization(keeper)
         history.start(*words).wait(900).expect(0)
     history.clients.pods = [keeper]
     assert_sound(history)
