@@ -14,7 +14,7 @@ from threading import Lock
 
 from couchdiscover.couch.answers import NoAnswer
 
-MAX_BYTES, BYTES_BESIDE_NAME = 48 * 2**20, 90
+MAX_CATALOG_BYTES, BYTES_BESIDE_NAME = 48 * 2**20, 90
 """The memory that all databases may take here, and what one needs in addition to its name. That is
 enough for 350,000 names of 40 characters, and fits into our container of 128 MiB."""
 
@@ -87,7 +87,7 @@ class Catalog:
 
     def _append(self, name: str, suffix: str) -> int:
         self._bytes += BYTES_BESIDE_NAME + len(name) + len(suffix)
-        if self._bytes > MAX_BYTES:
+        if self._bytes > MAX_CATALOG_BYTES:
             raise NoAnswer(f"answer too large (over {len(self)} databases)")
         number = self._suffixes.append(suffix)
         self._names.append(name)

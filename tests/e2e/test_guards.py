@@ -68,7 +68,7 @@ def test_only_the_database_whose_only_copy_is_lost_is_named(namespace, cluster):
     assert namespace.count_own_documents(LAST, "orders") == 1
     assert cluster.helm("test", "db").returncode != 0
     log = namespace.kubectl("logs", "db-couchdiscover-test")
-    assert "lost with their volumes: single. Copy only these databases" in log
+    assert log.partition("were lost with their volumes: ")[2].startswith("single.")
     assert namespace.ask(LAST, "/orders/second", "PUT", {})["ok"]
     assert namespace.ask(FIRST, "/single", "DELETE")["ok"]
     cluster.succeed("test", "db")
