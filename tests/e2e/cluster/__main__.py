@@ -7,6 +7,9 @@ cache folder. It uses kind if that works with Docker or Podman, and otherwise pa
 If E2E_DIST names a folder, it packages both charts there, and the tests install these packages. The
 archives of the images stay there, too.
 
+For the test of an upgrade, E2E_RELEASED names a folder with the files of the commit ``RELEASED``,
+and their image is ``$E2E_IMAGE-released``. Both are missing in a clone without that commit.
+
 It exits like the command, or with ``CANNOT_START`` if this machine cannot run a cluster.
 """
 
@@ -29,6 +32,9 @@ from tests.e2e.cluster.programs import ARGO_CD, HELM, HELM_3, KIND, KUBERNETES
 CANNOT_START = 77
 """The exit code with which Automake and Meson report a skipped test."""
 
+RELEASED = "94c966cc47a2fbc2e7bf9a09fb0d2cf9d02a4c2e"
+"""The oldest commit from which users upgrade."""
+
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
 CGROUPS = Path("/sys/fs/cgroup")
@@ -49,13 +55,13 @@ def main(command: Sequence[str]) -> int:
     """Runs the command beside a cluster, and returns the exit code."""
     try:
         if has_builds():
-            for helm in (HELM, HELM_3):  # beside a cluster from packages, tests have no network
-                install(helm, print)
+            # Beside a cluster from packages, tests have no network.
+            for program in (HELM, HELM_3, ARGO_CD):
+                install(program, print)
         if dist := os.getenv("E2E_DIST"):
             package_charts(Path(dist) / "charts")
         with tempfile.TemporaryDirectory(prefix="couchdiscover-e2e-") as work:
-            if not dist and has_builds():  # only the long tests need it
-                install(ARGO_CD, print)
+            unpack_released(Path(work) / "released")
             engine = find_engine()
             code = run_with_kind(engine, Path(work), command) if engine else CANNOT_START
             return run_with_packages(Path(work), command) if code == CANNOT_START else code
@@ -74,6 +80,15 @@ def package_charts(folder: Path) -> None:
         raise CannotStartError("helm is missing")
     charts = [file.parent for file in sorted(ROOT.glob("charts/*/Chart.yaml"))]
     subprocess.run([helm, "package", "--destination", folder, *charts], check=True)
+
+
+def unpack_released(folder: Path) -> None:
+    """Unpacks the commit ``RELEASED`` and sets E2E_RELEASED, if this clone has that commit."""
+    archive = folder.with_suffix(".tar")
+    if not _failure("git", "-C", str(ROOT), "archive", f"--output={archive}", RELEASED):
+        folder.mkdir()
+        subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
+        os.environ["E2E_RELEASED"] = str(folder)
 
 
 def find_engine() -> str | None:

@@ -61,19 +61,22 @@ couchdb_image() { # has the paths, the user, the ports and the command of the of
     save couchdb
 }
 
-build() { # builds the stage $1 of the Containerfile as localhost/$2:e2e
-    buildah build --pull-never --network host --file Containerfile --target "$1" --tag "localhost/$2:e2e" \
+build() { # builds the stage $1 of the Containerfile in the current folder as localhost/$2:e2e
+    buildah build --layers --pull-never --network host --file Containerfile --target "$1" --tag "localhost/$2:e2e" \
         --build-arg DEBIAN=localhost/debian:e2e --build-arg COUCHDB=localhost/couchdb:e2e \
         --volume "$WORK/pip.conf:/etc/pip.conf:ro" \
         --volume "${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}:/etc/pip.crt:ro" \
-        . >"$WORK/build-$1.log" 2>&1 || { tail -n 30 "$WORK/build-$1.log"; return 1; }
+        . >"$WORK/build-$2.log" 2>&1 || { tail -n 30 "$WORK/build-$2.log"; return 1; }
     save "$2"
 }
 
 printf '[global]\ncert = /etc/pip.crt\n' >"$WORK/pip.conf" # pip in the build trusts what this machine trusts
 pause_image
 debian_image
-build couchdiscover couchdiscover &
+{
+    build couchdiscover couchdiscover
+    [[ -z ${E2E_RELEASED:-} ]] || (cd "$E2E_RELEASED" && build couchdiscover released)
+} &
 couchdb_image
 build couchdb couchdb-couchdiscover
 wait $!

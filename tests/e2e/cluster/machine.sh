@@ -54,6 +54,7 @@ import_images() {
     await ctr version
     for archive in "$WORK"/images/*.tar; do ctr --namespace k8s.io images import "$archive"; done
     ctr --namespace k8s.io images tag localhost/couchdiscover:e2e{,-newer}
+    [[ -z ${E2E_RELEASED:-} ]] || ctr --namespace k8s.io images tag localhost/released:e2e localhost/couchdiscover:e2e-released
     for name in $(grep -rhoP 'image: \K\S+/pause:\S+' examples | sort -u); do
         ctr --namespace k8s.io images tag localhost/pause:e2e "$name"
     done
