@@ -1,4 +1,4 @@
-"""Tasks for developers: run `nox` for every change, and `nox --tags release` before a release.
+"""Tasks for developers: `nox` runs the static checks, and `.ci/run` calls most of the others.
 
 Each session creates a virtual environment. `nox --no-venv` uses the environment of nox instead,
 which must have the `dev` extra.
@@ -28,14 +28,6 @@ DEPENDENCY_TESTS = [
     "tests/net/test_net.py",
 ]
 """The tests that use the dependencies most."""
-
-SLOW_PARTS = {
-    "simulated": ["-m", "slow and not real"],
-    "real": ["-m", "slow and real and not moves", "-n", "4"],
-    "moves": ["-m", "slow and real and moves", "-n", "4"],
-}
-"""Arguments for pytest. The parts run one after another, because busy real nodes take the
-processors from simulated ones. Tests on real nodes mostly wait, so they get more workers."""
 
 TWINE_OF_ACTION = {"v1.14.2": "7.0.0"}
 """The release of twine in each release of the action that uploads to PyPI."""
@@ -79,17 +71,8 @@ def tests(session: nox.Session) -> None:
 
 
 @nox.session(tags=["release"])
-@nox.parametrize("part", [nox.param(part, id=part) for part in SLOW_PARTS])
-def slow(session: nox.Session, part: str) -> None:
-    """Runs the slow tests with three times as many random cases, or COUCHDISCOVER_DRAWS times."""
-    install_project(session)
-    draws = os.environ.get("COUCHDISCOVER_DRAWS", "3")  # 10 needs about three hours on two cores
-    session.run("pytest", *SLOW_PARTS[part], *session.posargs, env={"COUCHDISCOVER_DRAWS": draws})
-
-
-@nox.session(tags=["release"])
 def coverage(session: nox.Session) -> None:
-    """Checks that the usual tests and the slow tests of adopt run most of the program."""
+    """Checks that the tests on simulated nodes run most of the program."""
     install_project(session)
     variables = {
         "COVERAGE_PROCESS_START": ROOT / "pyproject.toml",
@@ -97,8 +80,7 @@ def coverage(session: nox.Session) -> None:
     }
     env = {name: str(path) for name, path in variables.items()}
     session.run("coverage", "erase")
-    session.run("pytest", env=env)
-    session.run("pytest", "-m", "slow and not real", "tests/commands/adopt/test_adopt.py", env=env)
+    session.run("pytest", "-m", "not real and not e2e", env=env)
     session.run("coverage", "combine", "--quiet")
     session.run("coverage", "report")
 
@@ -191,9 +173,8 @@ def dist(session: nox.Session) -> None:
     wheel = _build_and_install(session)
     session.install(f"{wheel}[test]")
     session.env["E2E_DIST"] = str(DIST)
-    tests = session.posargs or ["tests/e2e/test_short.py"]
     try:
-        _test_on_cluster(session, tests)
+        _test_on_cluster(session)
     except CommandFailed as failure:
         has_no_cluster = failure.reason == f"Returned code {CANNOT_START}"
         if has_no_cluster and os.environ.get("GITHUB_ACTIONS") != "true":
@@ -228,12 +209,13 @@ def _build_and_install(session: nox.Session) -> Path:
 def e2e(session: nox.Session) -> None:
     """Builds the images, and runs tests/e2e on a throw-away Kubernetes cluster."""
     install_project(session, "test")
-    _test_on_cluster(session, ["-o", "testpaths=tests/e2e", *session.posargs])
+    _test_on_cluster(session)
 
 
-def _test_on_cluster(session: nox.Session, arguments: list[str]) -> None:
-    """Runs pytest with these arguments beside a cluster, one test at a time."""
-    pytest = ["pytest", "-m", "", "-n", "0", "--durations=0", "--durations-min=10", *arguments]
+def _test_on_cluster(session: nox.Session) -> None:
+    """Runs tests/e2e beside a cluster, one test at a time. Arguments after `--` go to pytest."""
+    options = ["-o", "testpaths=tests/e2e", "-m", "e2e", "-n", "0", "--verbose", "--durations=10"]
+    pytest = ["pytest", *options, *session.posargs]
     session.run(
         *("python", "-m", "tests.e2e.cluster", *pytest),
         interrupt_timeout=CLEAN_UP_SECONDS,

@@ -25,20 +25,15 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-          fetch-depth: 2 # with the base of a pull request
-      - name: Find out whether only pages have changed
-        id: pages
-        if: github.event_name == 'pull_request' # HEAD merges it into its base
-        run: if .ci/only-pages HEAD^1; then echo only=true >>"$GITHUB_OUTPUT"; fi
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: ${{ matrix.python }}
       - name: Allow the network namespaces of some tests
         if: runner.os == 'Linux'
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - name: All checks
-        if: matrix.python == '3.11' && steps.pages.outputs.only != 'true'
+      - name: The usual checks
+        if: matrix.python == '3.11'
         run: .ci/run
       - name: The short checks
-        if: matrix.python != '3.11' || steps.pages.outputs.only == 'true'
+        if: matrix.python != '3.11'
         run: .ci/run --short

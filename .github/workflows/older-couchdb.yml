@@ -29,4 +29,4 @@ jobs:
         with:
           python-version: "3.13"
       - run: pip install --quiet nox
-      - run: nox --session dist -- tests/e2e/test_short.py
+      - run: nox --session dist -- -m "e2e and in_ci"

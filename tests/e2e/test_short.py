@@ -26,7 +26,6 @@ def assert_one_cluster(namespace: Namespace, size: int) -> None:
     assert namespace.restarts() == {}
 
 
-@pytest.mark.release
 def test_the_job(namespace: Namespace) -> None:
     """As in the guide: one ``kubectl apply`` creates credentials, pods and the Job."""
     first = namespace.run_job(statefulset_patch("Parallel"))
@@ -45,7 +44,6 @@ def test_the_job(namespace: Namespace) -> None:
     namespace.apply("job", json_output("couchdiscover"), statefulset_patch("Parallel", 4))
 
 
-@pytest.mark.release
 def test_from_outside_the_cluster(namespace: Namespace) -> None:
     """Without the Job. The new pod gets no data, so it needs no drain."""
     namespace.create_credentials()
@@ -139,7 +137,6 @@ def install_again_on_the_old_volumes(
     assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] >= documents > 0
 
 
-@pytest.mark.release
 def test_a_parent_chart(namespace: Namespace, release: Release) -> None:
     """``test_scaling.py`` also moves data with it."""
     installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
@@ -153,9 +150,7 @@ def test_a_parent_chart(namespace: Namespace, release: Release) -> None:
     assert namespace.get("statefulset", "db-couchdb")["spec"]["replicas"] == 3
 
 
-@pytest.mark.parametrize(
-    "example", ["initcontainer", pytest.param("poststart", marks=pytest.mark.release)]
-)
+@pytest.mark.parametrize("example", ["initcontainer", "poststart"])
 def test_pods_that_join_by_themselves(namespace: Namespace, example: str) -> None:
     namespace.create_credentials()
     namespace.apply(example, statefulset_patch("Parallel"))

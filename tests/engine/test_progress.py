@@ -161,7 +161,6 @@ def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox: Make) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.release
 def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox: Make) -> None:
     """The shard maps stay the same, so the node is restarted once, also by a second run."""
     sandbox = form_cluster(make_sandbox(4))

@@ -149,7 +149,6 @@ def test_a_member_without_its_role_binding_stays_out(make_sandbox: Make) -> None
         ("rebalance", "/_bulk_docs", 500),
     ],
 )
-@pytest.mark.release
 def test_another_try_is_advised_only_if_it_can_help(
     make_sandbox: Make, command: str, path: str, status: int
 ) -> None:

@@ -19,7 +19,6 @@ TEXT = (ROOT / "Containerfile").read_text()
 
 
 @pytest.mark.slow
-@pytest.mark.release
 def test_the_program_is_installed(tmp_path: Path) -> None:
     """Runs the Containerfile's commands with the files that .dockerignore allows."""
     stage = re.search(r"^FROM python AS build\n(.*?)^FROM ", TEXT, re.DOTALL | re.MULTILINE)

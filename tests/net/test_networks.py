@@ -29,7 +29,6 @@ def test_a_cluster_forms_and_grows_on_an_ipv6_only_network(any_sandbox: Make) ->
 
 
 @pytest.mark.own_network(IPV6)
-@pytest.mark.release
 def test_a_firewall_that_drops_packets(real_sandbox: Make) -> None:
     """The nodes answer over HTTP, and resolve each other's names to addresses that never answer.
     CouchDB then needs more than 10 s for ``_system``."""

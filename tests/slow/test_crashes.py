@@ -130,7 +130,6 @@ CASES: dict[str, tuple[Callable[[Make], Sandbox], str, str | None]] = {
 
 @pytest.mark.parametrize("name", CASES)
 @pytest.mark.timeout(1800)  # a drain is killed after each of its many writes
-@pytest.mark.release
 def test_a_command_killed_after_any_write_can_be_repeated_without_harm(
     make_sandbox: Make, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

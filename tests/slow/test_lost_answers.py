@@ -112,7 +112,6 @@ def name_of(case: object) -> str:
 
 
 @pytest.mark.parametrize(("prepare", "command", "pod"), CASES, ids=name_of)
-@pytest.mark.release
 def test_each_answer_is_lost_once(
     make_sandbox: Make, prepare: Callable[[Make], Sandbox], command: str, pod: str | None
 ) -> None:

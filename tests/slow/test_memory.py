@@ -36,7 +36,6 @@ def peak_memory(work: Work, databases: int) -> float:
         (Work.DRAIN, 0, 1200, 6.0),
     ],
 )
-@pytest.mark.release
 def test_kibibytes_for_each_further_database(work: Work, few: int, many: int, limit: float) -> None:
     growth = (peak_memory(work, many) - peak_memory(work, few)) / (many - few)
     assert growth <= limit
@@ -46,7 +45,6 @@ def test_kibibytes_for_each_further_database(work: Work, few: int, many: int, li
     ("checkpoint", "devices"),
     [pytest.param(of_pouchdb, 8000, id="PouchDB"), pytest.param(of_couchdb, 400, id="CouchDB")],
 )
-@pytest.mark.release
 def test_a_refill_with_many_checkpoints_fits_into_its_pod(
     checkpoint: Checkpoint, devices: int
 ) -> None:

@@ -149,7 +149,6 @@ def act(sandbox: Sandbox, action: str, number: int) -> None:
     st.sets(st.sampled_from(["create", "write", "new local", "same local"]), min_size=1),
     st.sampled_from([7, 19, 43]),
 )
-@pytest.mark.release
 def test_commands_end_while_clients_keep_working(
     command: str, event: Event, actions: set[str], every: int
 ) -> None:

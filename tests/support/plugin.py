@@ -1,15 +1,12 @@
 """The project's pytest plugin, which pyproject.toml loads: shared fixtures and test selection.
 
-The full suite is too slow for every change, so markers divide it. Plain ``pytest`` skips the
-``slow`` and ``e2e`` tests. Of the slow tests, CI runs only a sample, and the rest are marked
-``release`` (see ``pytest_collection_modifyitems``).
+Plain ``pytest`` skips the ``slow`` and ``e2e`` tests. tests/README.md says which command runs them.
 """
 
 import functools
 import gc
 import os
 import random
-from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -21,7 +18,6 @@ from couchdiscover_sandbox.http import Loop
 from tests.support.ids import id_of
 from tests.support.network import INSIDE, run_there
 from tests.support.pages.blocks import blocks_left_out, fetched
-from tests.support.pages.long_pages import only_listed_pages
 from tests.support.pages.shell import CHOICE, SHELLS
 from tests.support.running.in_process import forgetting_databases
 from tests.support.running.processes import PASSWORD, REAL_PASSWORD
@@ -43,13 +39,6 @@ SLOW_FOLDERS = (TESTS / "benchmarks", TESTS / "slow")
 
 BY_DEFAULT = "not slow and not e2e"
 """The selection of tests without `-m` (pyproject.toml)."""
-
-SAMPLE_STEP = 5
-"""CI runs one in this many cases of a slow parametrized test.
-
-It is a prime, and so divides the length of few parameter lists. With a step that did divide it, the
-sample could contain the same value of that parameter every time.
-"""
 
 TIME_LIMITS = {"moves": 3000, "e2e": 1800, "real": 900, "slow": 900}
 """For each marker, the seconds after which a test fails with a stack trace.
@@ -97,23 +86,10 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Adds the markers ``slow`` and ``release``.
-
-    All tests in ``SLOW_FOLDERS`` are slow. CI skips the slow cases that are marked ``release``:
-    those on real nodes, and most of the other cases, of which it keeps one in every
-    ``SAMPLE_STEP`` per test. Tests that are marked ``in_ci`` are exempt.
-    """
-    cases = Counter[str]()
+    """Marks the tests in ``SLOW_FOLDERS`` as slow."""
     for item in items:
         if item.path.parent in SLOW_FOLDERS:
             item.add_marker(pytest.mark.slow)
-        marks = {mark.name for mark in item.iter_markers()}
-        if "slow" not in marks or marks & {"in_ci", "release"}:
-            continue
-        test = item.nodeid.partition("[")[0]
-        if "real" in marks or cases[test] % SAMPLE_STEP:
-            item.add_marker(pytest.mark.release)
-        cases[test] += "real" not in marks
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -122,15 +98,6 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         limits = [limit for mark, limit in TIME_LIMITS.items() if item.get_closest_marker(mark)]
         if limits and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(limits[0]))
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Fails a slow or e2e test if it or a fixture reads an unlisted page. See ``long_pages.py``."""
-    if not (item.get_closest_marker("slow") or item.get_closest_marker("e2e")):
-        return (yield)
-    with only_listed_pages():
-        return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

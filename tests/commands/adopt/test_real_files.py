@@ -166,7 +166,6 @@ def test_a_killed_drain_that_cannot_move_one_database(real_sandbox: Make) -> Non
     assert (counts(sandbox, "big"), counts(sandbox, "orders")) == ([20] * 4, documents[:1] * 4)
 
 
-@pytest.mark.release
 def test_a_backup_without_shard_maps(real_sandbox: Make) -> None:
     """One of its databases is partitioned. Then a database is deleted, and its files are
     restored."""
@@ -204,7 +203,6 @@ def test_a_backup_without_shard_maps(real_sandbox: Make) -> None:
     assert succeed(sandbox, "check").json["warnings"] == []
 
 
-@pytest.mark.release
 def test_shard_maps_that_were_edited_by_hand(real_sandbox: Make) -> None:
     sandbox = form_cluster(real_sandbox(3))
     only, other = (sandbox.nodes[pod].name for pod in ("couchdb-1", "couchdb-2"))
@@ -274,7 +272,6 @@ def test_files_that_moved_data_left_behind(real_sandbox: Make) -> None:
     assert counts(sandbox, database) == [16] * 3
 
 
-@pytest.mark.release
 def test_whole_files_that_a_split_has_left(real_sandbox: Make) -> None:
     """The unsplit files are not reused, even without shard maps, so purges stay in effect."""
     sandbox = form_cluster(real_sandbox(3))

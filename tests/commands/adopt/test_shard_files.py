@@ -511,7 +511,6 @@ def test_documents_were_purged_after_a_split(make_sandbox: Make) -> None:
     assert run(sandbox, "check").problems == {}
 
 
-@pytest.mark.release
 def test_thousands_of_old_files(make_sandbox: Make) -> None:
     """``rebalance`` leaves them until the nodes were restarted. ``run`` reads only some of them."""
     sandbox = with_settled_orders(make_sandbox)

@@ -206,7 +206,6 @@ def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.release
 def test_a_plan_for_ten_thousand_databases_moves_nearly_the_minimum() -> None:
     """The cluster grows from three nodes to five."""
     maps, sizes = many(10_000)

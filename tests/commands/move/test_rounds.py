@@ -49,7 +49,6 @@ def index_waits(ended: Result) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.release
 def test_up_and_down_take_one_round_each(make_sandbox: Make) -> None:
     sandbox = with_views(form_cluster(make_sandbox(3)), 10)
     for replicas in (5, 3):
@@ -139,7 +138,6 @@ def test_views_that_answer_need_no_wait(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.release
 def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox: Make) -> None:
     sandbox = make_cluster(make_sandbox)
     span = r"from [\d.]+ .B on couchdb-\d to [\d.]+ .B on couchdb-\d\."

@@ -165,7 +165,6 @@ each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.prepare
 
 @each_way
 @each_case
-@pytest.mark.release
 def test_one_answer_is_lost(make_sandbox: Make, case: Case, way: Way) -> None:
     for moment in moments(case, way, make_sandbox, "lost"):
         guard = guarded(case, make_sandbox, Losses(range(moment, moment + 1)))
@@ -174,7 +173,6 @@ def test_one_answer_is_lost(make_sandbox: Make, case: Case, way: Way) -> None:
 
 @each_way
 @each_case
-@pytest.mark.release
 def test_a_killed_run_is_repeated(make_sandbox: Make, case: Case, way: Way) -> None:
     """For the servers, a kill is the same as losing all further requests."""
     for moment in moments(case, way, make_sandbox, "killed"):

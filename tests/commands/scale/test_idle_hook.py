@@ -118,7 +118,6 @@ def two_of_three(make: Make) -> Sandbox:
 
 
 @pytest.mark.slow
-@pytest.mark.release
 def test_it_leaves_nothing_after_a_kill(make_sandbox: Make) -> None:
     """The hook is killed at each of its last writes."""
     whole = run(two_of_three(make_sandbox), *AFTER).expect(0)

@@ -210,7 +210,6 @@ def is_moving(actions: Actions) -> bool:
 
 
 @slow
-@pytest.mark.release
 def test_all_blocking_files_are_named_before_a_move_begins() -> None:
     with SCALING.after("large=1: create a q=8; upgrade 6; wear a; before 3") as actions:
         files = OLD_FILE.findall(said(actions.last))
@@ -254,7 +253,6 @@ def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch: pytest.MonkeyPatch)
 
 
 @slow
-@pytest.mark.release
 def test_a_blocked_share_gets_a_warning_whose_advice_helps() -> None:
     with SCALING.after("replicas=4 large=1 feed=1: upgrade 3; purge a; upgrade 4") as actions:
         assert "old files block moves" in said(actions.last.expect(0))

@@ -118,7 +118,6 @@ def test_the_probe_of_the_example_with_a_job(size: int) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("history", ["upgrade 5", "upgrade 5; before 3"])
-@pytest.mark.release
 def test_all_pods_rejoin_after_a_healthy_cold_start(kind: str, history: str) -> None:
     with SCALING.after(f"{kind}: {history}") as actions:
         start(actions.cluster, 0)
@@ -128,7 +127,6 @@ def test_all_pods_rejoin_after_a_healthy_cold_start(kind: str, history: str) -> 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("event", ["restart", "cold start", "partition", "conflict"])
-@pytest.mark.release
 def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind: str, event: str) -> None:
     with SCALING.after(f"{kind}:") as actions:
         cluster = actions.cluster
@@ -159,7 +157,6 @@ def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind: str, event: str) 
 
 @pytest.mark.parametrize("history", ["", "before 3"])
 @pytest.mark.parametrize("keeps_volume", [True, False])
-@pytest.mark.release
 def test_healthy_pod_and_a_peer_that_is_cut_off(history: str, keeps_volume: bool) -> None:
     with SCALING.after(f"replicas=5: {history}") as actions:
         cluster = actions.cluster

@@ -214,7 +214,6 @@ def test_share_after_a_missing_zone_was_set(make_sandbox: Make) -> None:
         pytest.param(SHARE_RECORD, 4, id="before the last record"),
     ],
 )
-@pytest.mark.release
 def test_share_after_a_failed_hook(make_sandbox: Make, path: str, written: int) -> None:
     """Clients then create a database, so a new node is not empty any more."""
     sandbox = installed(make_sandbox, 3)

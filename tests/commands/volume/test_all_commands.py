@@ -77,7 +77,7 @@ def destroying(make: Make) -> Case:
 
 Setup = Callable[[Make], Case]
 SETUPS = [replacing, undoing_replace, restoring, undoing_restore, renaming, pruning, destroying]
-LONG = [pytest.mark.slow, pytest.mark.release]
+LONG = [pytest.mark.slow]
 each_case = pytest.mark.parametrize("setup", SETUPS)
 
 

@@ -261,7 +261,6 @@ def test_a_run_is_killed_after_each_write(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.release
 @pytest.mark.timeout(1200)
 def test_the_passes_on_real_nodes_with_a_writer(real_sandbox: Make) -> None:
     """One push at a time makes a pass slow enough for an early opening to show."""
