@@ -1,26 +1,53 @@
-"""Fixtures for tests on the cluster in KUBECONFIG, with the images in E2E_*."""
+"""Runs journeys on the cluster in KUBECONFIG, with the images in E2E_*.
+
+An installation takes a minute, so each file is one *journey*: its tests are steps that follow one
+another in one namespace. Each step ends by reading what the client has written, and a failed step
+ends its journey.
+
+With E2E_NAMESPACE, a journey uses that namespace and leaves it in place. So you can repeat a failed
+step with ``-k``, without the steps before it.
+"""
 
 import json
 import os
 import secrets
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.support.cluster.clients import ClientPod
 from tests.support.cluster.kubectl import IMAGES, Namespace
 from tests.support.manifests.examples import OUR_IMAGE
 from tests.support.manifests.helm import ClusterRelease, Release, example_chart, example_values
 from tests.support.pages.guide_reader import Reader
 
+FAILED_STEP = pytest.StashKey[str]()
+
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks the tests that need a cluster as ``e2e``."""
+def pytest_collection_modifyitems(items):
+    """Marks the tests in this folder as ``e2e``."""
     for item in items:
-        is_here = item.path.is_relative_to(Path(__file__).parent)
-        if is_here and "namespace" in getattr(item, "fixturenames", ()):
+        if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.e2e)
+
+
+def pytest_runtest_setup(item):
+    if step := item.parent.stash.get(FAILED_STEP, None):
+        pytest.skip(f"the journey has ended at {step}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item):
+    """Reads the data after a step, and ends the journey if either fails."""
+    try:
+        result = yield
+        item.funcargs["client"].check()
+    except (Exception, pytest.fail.Exception):
+        item.parent.stash[FAILED_STEP] = item.name
+        print(item.funcargs["namespace"].describe())
+        raise
+    return result
 
 
 @pytest.fixture(scope="session")
@@ -32,49 +59,64 @@ def images() -> dict[str, str]:
     return {name: os.environ[variable] for name, variable in IMAGES.items()}
 
 
-def _create_namespace(images: dict[str, str], tmp_path: Path) -> Iterator[Namespace]:
-    """A namespace that enforces the pod security standard "restricted"."""
-    namespace = Namespace(f"e2e-{secrets.token_hex(4)}", tmp_path, images)
-    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
-    content = {
-        "apiVersion": "v1",
-        "kind": "Namespace",
-        "metadata": {"name": namespace.name, "labels": labels},
-    }
+def _namespace(suffix, images, folder):
+    """Yields a namespace that enforces the pod security standard "restricted"."""
+    kept = os.environ.get("E2E_NAMESPACE")
+    name = (kept or f"e2e-{secrets.token_hex(4)}") + suffix
+    namespace = Namespace(name, folder, images)
+    metadata = {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
+    content = {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}
     namespace.kubectl("apply", "--filename=-", text=json.dumps(content))
-    try:
-        yield namespace
-    finally:
-        print(namespace.describe())  # pytest shows it if the test has failed
-        namespace.kubectl("delete", "namespace", namespace.name, "--wait=false")
+    yield namespace
+    if not kept:
+        namespace.kubectl("delete", "namespace", name, "--wait=false")
 
 
-namespace = pytest.fixture(_create_namespace, name="namespace")
-other_namespace = pytest.fixture(_create_namespace, name="other_namespace")
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    """The journey's folder on this machine."""
+    return tmp_path_factory.mktemp("journey")
 
 
-@pytest.fixture
-def release(namespace: Namespace, tmp_path: Path) -> Release:
+@pytest.fixture(scope="module")
+def namespace(images, folder):
+    yield from _namespace("", images, folder)
+
+
+@pytest.fixture(scope="module")
+def other_namespace(images, folder):
+    yield from _namespace("-other", images, folder)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def client(namespace):
+    """The journey's first step must start it."""
+    return ClientPod(namespace)
+
+
+@pytest.fixture(scope="module")
+def release(namespace, folder):
     """``examples/helm`` in the namespace. It is not installed yet."""
     ours = namespace.images[OUR_IMAGE]
     couchdb = namespace.images["docker.io/library/couchdb"]
-    return Release(namespace.name, example_chart(tmp_path), ours, couchdb)
+    return Release(namespace.name, example_chart(folder), ours, couchdb)
 
 
-@pytest.fixture
-def cluster(release: Release) -> ClusterRelease:
+@pytest.fixture(scope="module")
+def cluster(release):
     """``charts/couchdb-cluster`` in the namespace. It is not installed yet."""
     return ClusterRelease(release.namespace, release.image, release.couchdb_image)
 
 
-@pytest.fixture
-def reader(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Reader:
-    """A shell in which a test pastes the blocks of a page."""
-    return Reader(namespace, tmp_path, monkeypatch)
+@pytest.fixture(scope="module")
+def reader(namespace, folder):
+    """A shell in which the steps paste the blocks of pages."""
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        yield Reader(namespace, folder, monkeypatch)
 
 
-@pytest.fixture
-def strict(namespace: Namespace) -> str:
+@pytest.fixture(scope="module")
+def strict(namespace):
     """Gives the namespace a company's rules. Returns Helm's option for values that meet them."""
     namespace.kubectl("apply", f"--filename={Path(__file__).with_name('strict-namespace.yaml')}")
     return example_values("strict")

@@ -7,11 +7,11 @@ each write. Afterwards, we compare that log with the documents in the databases.
 import json
 import os
 from collections import Counter
-from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import OUR_IMAGE
+from tests.support.waiting import wait_until
 
 DATABASES = ("orders", "users", "events")
 
@@ -24,26 +24,19 @@ WRITER = """
 import itertools, sys, time, requests
 url, databases = sys.argv[1], sys.argv[2:]
 options = {"auth": ("shop", "password-of-the-shop"), "timeout": 20}
-for number, database in enumerate(itertools.cycle(databases)):
-    status, count = 0, -1
+for database in itertools.cycle(databases):
+    name = f"d{time.time_ns()}"
     try:
-        status = requests.put(f"{url}/{database}/d{number}", json={}, **options).status_code
-        if number % 4 == 0:
-            rows = requests.get(f"{url}/{database}/_all_docs?limit=0", **options).json()
-            count = rows.get("total_rows", -1)
+        status = requests.put(f"{url}/{database}/{name}", json={}, **options).status_code
     except requests.RequestException as error:
-        status = status or ("refused" if "refused" in str(error) else 0)
-    print(status, database, f"d{number}", count, flush=True)
-    time.sleep(0.2)
+        status = "refused" if "refused" in str(error) else 0
+    print(status, database, name, flush=True)
+    time.sleep(0.4)
 """
 
 
-@contextmanager
-def client_pod(namespace: Namespace, pod: str, script: str, *arguments: str) -> Iterator[list[str]]:
-    """Runs a Python script during the block, with the security context of CouchDB's ``pod``.
-
-    The yielded list is filled when the block ends, with the lines that the script has printed.
-    """
+def start_pod(namespace, name, pod, script, *arguments):
+    """Starts a Python script in a new pod, with the security context of CouchDB's ``pod``."""
     spec = namespace.get("pod", pod)["spec"]
     container = {
         "name": "client",
@@ -59,7 +52,7 @@ def client_pod(namespace: Namespace, pod: str, script: str, *arguments: str) -> 
     client = {
         "apiVersion": "v1",
         "kind": "Pod",
-        "metadata": {"name": "client", "labels": {"couchdb-client": "true"}},
+        "metadata": {"name": name, "labels": {"couchdb-client": "true"}},
         "spec": {
             "containers": [container],
             "securityContext": spec["securityContext"],
@@ -67,60 +60,91 @@ def client_pod(namespace: Namespace, pod: str, script: str, *arguments: str) -> 
         },
     }
     namespace.kubectl("create", "--filename=-", text=json.dumps(client))
-    namespace.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
-    lines = list[str]()
-    yield lines
-    lines += namespace.kubectl("logs", "client").splitlines()
-    namespace.kubectl("delete", "pod", "client", "--grace-period=1")
+    namespace.kubectl("wait", "--for=condition=Ready", f"pod/{name}", "--timeout=120s")
 
 
-@contextmanager
-def writing_client(
-    namespace: Namespace,
-    pod: str,
-    service: str,
-    databases: Sequence[str] = DATABASES,
-    least_share: float = 0.8,
-) -> Iterator[Counter[str]]:
-    """Runs the client during the block, then asserts that ``pod`` lists each acknowledged document.
+class ClientPod:
+    """Writes new documents during a journey, and checks that none of them is lost."""
 
-    More than ``least_share`` of the writes must have been acknowledged. The yielded counter is
-    filled when the block ends, with the number of writes per HTTP status ("refused" for a refused
-    connection, and "0" for any other missing response).
-    """
-    statuses = Counter[str]()
-    for database in databases:
-        assert namespace.ask(pod, f"/{database}", "PUT")["ok"]
-        assert namespace.ask(pod, f"/{database}/_security", "PUT", MEMBERS)["ok"]
-    namespace.ask(pod, "/_users/org.couchdb.user:shop", "PUT", USER)  # unless it exists
-    with client_pod(namespace, pod, WRITER, f"http://{service}:5984", *databases) as lines:
-        yield statuses
-    writes = [line.split() for line in lines]
-    acknowledged = {(database, name) for status, database, name, _ in writes if status[0] == "2"}
-    print(f"{len(acknowledged)} of {len(writes)} writes were acknowledged")  # noqa: T201
-    print(_describe_counts(writes))  # noqa: T201
-    statuses.update(status for status, *_ in writes)
-    assert len(acknowledged) > least_share * len(writes)
-    listed = {
-        (database, row["id"])
-        for database in databases
-        for row in namespace.ask(pod, f"/{database}/_all_docs")["rows"]
-    }
-    assert acknowledged - listed == set()
+    def __init__(self, namespace: Namespace) -> None:
+        self.namespace = namespace
+        self.pod = "db-couchdb-0"
+        """The pod of CouchDB through which ``check`` reads."""
+        self._earlier = []
+        """The log lines of stopped client pods."""
+        self._judged = len(self._writes())
+        self._expects_outage = False
 
+    def start(self, pod="db-couchdb-0", service="db-couchdb", databases=DATABASES):
+        """Creates the missing databases through a pod, and starts to write through a Service."""
+        self.stop()
+        self.pod = pod
+        for database in databases:
+            self.namespace.ask(pod, f"/{database}", "PUT")
+            assert self.namespace.ask(pod, f"/{database}/_security", "PUT", MEMBERS)["ok"]
+        self.namespace.ask(pod, "/_users/org.couchdb.user:shop", "PUT", USER)  # unless it exists
+        start_pod(self.namespace, "client", pod, WRITER, f"http://{service}:5984", *databases)
+        self._wait_for_a_write()
 
-def _describe_counts(writes: Sequence[Sequence[str]]) -> str:
-    """Summarizes how often the client saw fewer documents than it had written.
+    def stop(self):
+        """Stops writing. ``check`` still demands all documents."""
+        self._earlier += self._log() or []
+        self.namespace.kubectl("delete", "pod", "client", "--grace-period=1", "--ignore-not-found")
 
-    That is not a failure, because a count reads one copy, which may not have the latest writes yet.
-    """
-    acknowledged, lacking = Counter[str](), list[int]()
-    for status, database, _, count in writes:
-        acknowledged[database] += status[0] == "2"
-        if int(count) >= 0:
-            lacking.append(max(0, acknowledged[database] - int(count)))
-    low, most = sum(map(bool, lacking)), max(lacking, default=0)
-    return f"{low} of {len(lacking)} counts were too low, by up to {most}"
+    def forget(self):
+        """Stops writing, and demands no earlier document, because a step discards them."""
+        self.stop()
+        self._earlier, self._judged = [], 0
+
+    def expect_outage(self):
+        """Allows any number of failed writes until the next ``check``."""
+        self._expects_outage = True
+
+    @contextmanager
+    def paused(self, service="db-couchdb", databases=DATABASES):
+        """Writes nothing during the block, as the reader who stops all applications."""
+        self.stop()
+        yield
+        self.start(self.pod, service, databases)
+
+    def check(self):
+        """Asserts that each acknowledged document is listed, and that a running client can write.
+
+        Unless an outage is expected, four fifths of the writes since the last check must have been
+        acknowledged. Returns their number by HTTP status, with "refused" for a refused connection,
+        and "0" for any other missing response.
+        """
+        if self._log() is not None:
+            self._wait_for_a_write()
+        writes = self._writes()
+        acknowledged = {(database, name) for status, database, name in writes if status[0] == "2"}
+        assert acknowledged, "the client has written nothing"
+        listed = {
+            (database, row["id"])
+            for database in {database for database, _ in acknowledged}
+            for row in self.namespace.ask(self.pod, f"/{database}/_all_docs")["rows"]
+        }
+        assert acknowledged - listed == set()
+        statuses = Counter(status for status, *_ in writes[self._judged :])
+        successes = statuses["201"] + statuses["202"]
+        assert self._expects_outage or successes >= 0.8 * statuses.total(), statuses
+        self._judged, self._expects_outage = len(writes), False
+        return statuses
+
+    def _log(self):
+        """Returns the lines of the client's pod, or None if there is no such pod."""
+        if not self.namespace.kubectl("get", "pod", "client", "--ignore-not-found"):
+            return None
+        return self.namespace.kubectl("logs", "client").splitlines()
+
+    def _writes(self):
+        return [line.split() for line in (*self._earlier, *(self._log() or ()))]
+
+    def _wait_for_a_write(self):
+        def is_writing():
+            return self.namespace.kubectl("logs", "client", "--tail=1").startswith("2")
+
+        wait_until(is_writing, 60, pause=0.5)
 
 
 def reaches(namespace: Namespace, pod: str, port: int) -> bool:
