@@ -20,7 +20,7 @@ from tests.support.ids import LONGEST, id_of
         pytest.param([b"\0\xff"], r"(\x00\xff)", id="unprintable bytes"),
     ],
 )
-def test_an_id_shows_the_value(value: object, expected: str) -> None:
+def test_an_id_shows_the_value(value, expected):
     assert id_of(value, "value") == expected
 
 
@@ -32,6 +32,6 @@ def test_an_id_shows_the_value(value: object, expected: str) -> None:
         pytest.param("a" * (LONGEST + 1), id="a long text"),
     ],
 )
-def test_other_values_need_an_id(value: object) -> None:
+def test_other_values_need_an_id(value):
     with pytest.raises(pytest.fail.Exception, match="Name the case"):
         id_of(value, "value")

@@ -11,23 +11,21 @@ import platform
 import subprocess
 import sys
 import tarfile
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from couchdiscover_sandbox import conda
 from couchdiscover_sandbox.conda import NoBuildError, Package, PackageSet, UnavailableError, install
-from couchdiscover_sandbox.http import Loop, Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.stubs.api import Api
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(not conda.has_builds(), reason="no packages for this platform")
 
 
-def archive() -> bytes:
+def archive():
     """Returns a package with one file, which contains the folder of the installation."""
     placeholder = "/opt/anaconda1anaconda2anaconda3"
     index = {"name": "tool", "version": "1", "build": "0", "build_number": 0, "subdir": "linux-64"}
@@ -51,7 +49,7 @@ BEGINNING, END = WHOLE.encode()[:-50], WHOLE.encode()[-50:]
 
 
 @pytest.fixture
-def channel(loop: Loop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Api]:
+def channel(loop, tmp_path, monkeypatch):
     """A channel that answers what it is told, and an empty cache."""
     server = Api(loop)
     monkeypatch.setattr(conda, "CHANNEL", f"{server.url}/channel")
@@ -61,12 +59,12 @@ def channel(loop: Loop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
     loop.stop(server.server)
 
 
-def assert_installed(folder: Path) -> None:
+def assert_installed(folder):
     assert (folder / "bin" / "tool").read_text() == str(folder)
     assert [path for path in conda.cache_folder().iterdir() if path.is_dir()] == [folder]
 
 
-def test_packages_are_downloaded_once(channel: Api) -> None:
+def test_packages_are_downloaded_once(channel):
     channel.answers = [WHOLE]
     lines = list[str]()
     for _ in range(2):
@@ -75,7 +73,7 @@ def test_packages_are_downloaded_once(channel: Api) -> None:
     assert [line.split(" (")[0] for line in lines] == ["Downloading Tool 1"]
 
 
-def test_a_cache_whose_files_were_cleaned_up(channel: Api) -> None:
+def test_a_cache_whose_files_were_cleaned_up(channel):
     channel.answers = [WHOLE, WHOLE]
     for path in install(TOOL, print).rglob("*"):
         if path.is_file():
@@ -83,9 +81,7 @@ def test_a_cache_whose_files_were_cleaned_up(channel: Api) -> None:
     assert_installed(install(TOOL, print))
 
 
-def test_a_terminal_shows_a_bar(
-    channel: Api, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_terminal_shows_a_bar(channel, monkeypatch, capsys):
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm")
     channel.answers = [Wire((BEGINNING, 0.6, END))]
@@ -93,7 +89,7 @@ def test_a_terminal_shows_a_bar(
     assert f"{PACKAGE.size - len(END)}/{PACKAGE.size} bytes" in capsys.readouterr().err
 
 
-def test_two_installations_at_once(channel: Api) -> None:
+def test_two_installations_at_once(channel):
     channel.answers = [Wire((BEGINNING, 0.5, END))]
     with ThreadPoolExecutor() as threads:
         for folder in list(threads.map(install, [TOOL, TOOL], [print, print])):
@@ -101,7 +97,7 @@ def test_two_installations_at_once(channel: Api) -> None:
     assert len(channel.requests) == 1
 
 
-def test_a_broken_connection_is_tried_again(channel: Api) -> None:
+def test_a_broken_connection_is_tried_again(channel):
     channel.answers = [Wire((BEGINNING, 0.1), reset=True), WHOLE]
     assert_installed(install(TOOL, print))
 
@@ -118,9 +114,7 @@ def test_a_broken_connection_is_tried_again(channel: Api) -> None:
         pytest.param(Wire((BEGINNING, 5.0)), "DOWNLOAD_SECONDS", "took more than", id="too slow"),
     ],
 )
-def test_a_failed_download_leaves_nothing(
-    channel: Api, answer: Response | Wire, limit: str, reason: str
-) -> None:
+def test_a_failed_download_leaves_nothing(channel, answer, limit, reason):
     channel.answers = [answer]
     with pytest.MonkeyPatch.context() as shorter:
         if limit:
@@ -133,7 +127,7 @@ def test_a_failed_download_leaves_nothing(
     assert_installed(install(TOOL, print))
 
 
-def test_a_process_is_killed_during_the_download(channel: Api) -> None:
+def test_a_process_is_killed_during_the_download(channel):
     channel.answers = [Wire((BEGINNING, 60.0))]
     script = (
         "from couchdiscover_sandbox import conda; from couchdiscover_sandbox.conda import *; "
@@ -147,12 +141,12 @@ def test_a_process_is_killed_during_the_download(channel: Api) -> None:
     assert_installed(install(TOOL, print))
 
 
-def test_other_packages_get_another_folder() -> None:
+def test_other_packages_get_another_folder():
     assert replace(TOOL, packages=[replace(PACKAGE, sha256="0" * 64)]).folder != TOOL.folder
 
 
 @pytest.mark.usefixtures("channel")
-def test_what_the_machine_lacks_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_the_machine_lacks_is_named(monkeypatch):
     conda.cache_folder().parent.write_text("not a folder")
     with pytest.raises(UnavailableError, match="failed to write to"):
         install(TOOL, print)

@@ -5,7 +5,6 @@ tests would pass with code that fails on real nodes.
 """
 
 from functools import partial
-from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -28,7 +27,7 @@ from tests.support.setups.direct_calls import (
 # -- time
 
 
-def test_a_simulation_leaves_the_clock_as_simulated_as_it_was() -> None:
+def test_a_simulation_leaves_the_clock_as_simulated_as_it_was():
     running, simulated = Network(), Clock()
     for network in (running, simulated):
         with network.simulated():
@@ -40,7 +39,7 @@ def test_a_simulation_leaves_the_clock_as_simulated_as_it_was() -> None:
 # -- members
 
 
-def test_one_node_cannot_add_several_members_at_once() -> None:
+def test_one_node_cannot_add_several_members_at_once():
     first, *rest = make_nodes(Network(pace=0), 4)
     paths = [f"/_node/_local/_nodes/{node.name}" for node in rest]
     calls = [partial(call, first, "PUT", path, {}) for path in paths]
@@ -52,7 +51,7 @@ def test_one_node_cannot_add_several_members_at_once() -> None:
     assert len(first.members) == 2
 
 
-def test_several_nodes_can_join_at_once() -> None:
+def test_several_nodes_can_join_at_once():
     nodes = make_nodes(Network(pace=0), 5)
     path = f"/_node/_local/_nodes/{nodes[0].name}"
     calls = [partial(call, node, "PUT", path, {}) for node in nodes[1:]]
@@ -60,7 +59,7 @@ def test_several_nodes_can_join_at_once() -> None:
     assert are_connected(nodes)
 
 
-def test_joining_takes_time() -> None:
+def test_joining_takes_time():
     network = Clock()
     nodes = make_nodes(network, 3)
     join(nodes)
@@ -69,7 +68,7 @@ def test_joining_takes_time() -> None:
     assert are_connected(nodes)
 
 
-def test_a_partition_separates_nodes_until_it_heals() -> None:
+def test_a_partition_separates_nodes_until_it_heals():
     network = Network(pace=0)
     first, second = nodes = make_nodes(network, 2)
     network.cut(first.name, second.name)
@@ -80,7 +79,7 @@ def test_a_partition_separates_nodes_until_it_heals() -> None:
     assert are_connected(nodes)
 
 
-def test_a_frozen_member_is_disconnected_after_a_minute() -> None:
+def test_a_frozen_member_is_disconnected_after_a_minute():
     network = Clock()
     first, second = nodes = form_cluster(network, 2)
     second.freeze()
@@ -95,7 +94,7 @@ def test_a_frozen_member_is_disconnected_after_a_minute() -> None:
 
 @pytest.mark.parametrize("pace", [0.1, 1.0])
 @pytest.mark.parametrize("path", ["/_active_tasks", "/_reshard/jobs", "/_scheduler/jobs"])
-def test_requests_to_all_nodes_wait_for_a_frozen_member_at_any_pace(path: str, pace: float) -> None:
+def test_requests_to_all_nodes_wait_for_a_frozen_member_at_any_pace(path, pace):
     network = Clock(pace=pace)
     first, second = form_cluster(network, 2)
     second.freeze()
@@ -105,7 +104,7 @@ def test_requests_to_all_nodes_wait_for_a_frozen_member_at_any_pace(path: str, p
 
 
 @pytest.mark.parametrize("pace", [0.1, 1.0])
-def test_sync_shards_waits_for_a_disconnected_silent_member_at_any_pace(pace: float) -> None:
+def test_sync_shards_waits_for_a_disconnected_silent_member_at_any_pace(pace):
     ranges, targets_per_range = 2, 2
     network = Clock(pace=pace)
     first, _, third = form_cluster(network, 3)
@@ -117,7 +116,7 @@ def test_sync_shards_waits_for_a_disconnected_silent_member_at_any_pace(pace: fl
     assert network.now() - began == pytest.approx(ranges * targets_per_range * SETUP_TIME, abs=1)
 
 
-def test_seeds_keep_blanks_and_are_restored_at_each_start() -> None:
+def test_seeds_keep_blanks_and_are_restored_at_each_start():
     ini = INI | {"cluster": {"seedlist": "a@x.y, b@x.y,"}}
     node = Node(Clock(), name="couchdb@c-0.c.db.svc", ini=ini)
     assert node.members == {node.name, "a@x.y", " b@x.y"}
@@ -130,7 +129,7 @@ def test_seeds_keep_blanks_and_are_restored_at_each_start() -> None:
     assert " b@x.y" in node.members
 
 
-def test_a_wiped_member_gets_its_data_back_but_not_its_settings() -> None:
+def test_a_wiped_member_gets_its_data_back_but_not_its_settings():
     network = Clock()
     first, _, wiped = nodes = form_cluster(network, 3)
     call(first, "PUT", "/db")
@@ -157,9 +156,7 @@ def test_a_wiped_member_gets_its_data_back_but_not_its_settings() -> None:
         ("frozen", 412, 7.0, 7.1),
     ],
 )
-def test_a_request_for_another_node_connects_to_it(
-    situation: str, status: int, least: float, most: float
-) -> None:
+def test_a_request_for_another_node_connects_to_it(situation, status, least, most):
     network = Clock()
     first, second, third = form_cluster(network, 3)
     for node in (second, third):
@@ -182,7 +179,7 @@ def test_a_request_for_another_node_connects_to_it(
         assert answer.body["error"] == "nodedown"
 
 
-def test_a_request_for_an_unknown_node_name_gets_404() -> None:
+def test_a_request_for_an_unknown_node_name_gets_404():
     (node,) = make_nodes(Clock(), 1)
     answer = call(node, "GET", "/_node/couchdb@nobody.example/_system")
     assert (answer.status, answer.body["reason"]) == (404, "no such node: couchdb@nobody.example")
@@ -191,12 +188,12 @@ def test_a_request_for_an_unknown_node_name_gets_404() -> None:
 # -- copies of shards
 
 
-def documents(node: Node) -> int:
+def documents(node):
     """Returns the number of documents in a node's files of the database ``db``."""
     return sum(len(f.live) for path, f in node.volume.shards.items() if "/db." in path)
 
 
-def test_replication_can_be_paused() -> None:
+def test_replication_can_be_paused():
     network = Clock()
     first, second = form_cluster(network, 2)
     call(first, "PUT", "/db?q=1")
@@ -212,7 +209,7 @@ def test_replication_can_be_paused() -> None:
     assert documents(second) == 20
 
 
-def test_a_purge_reaches_the_other_copies() -> None:
+def test_a_purge_reaches_the_other_copies():
     network = Clock()
     first, second = form_cluster(network, 2)
     call(first, "PUT", "/db?q=1")
@@ -228,13 +225,13 @@ def test_a_purge_reaches_the_other_copies() -> None:
     assert any(name.startswith("purge-mem3-") for name in files[0].local)
 
 
-def ask_own_copy(node: Node, path: str) -> Any:
+def ask_own_copy(node, path):
     """Reads from the node's only copy of the database ``db``."""
     (file,) = (file for file in node.volume.shards if "/db." in file)
     return call(node, "GET", f"/_node/_local/{quote(file, safe='')}/{path}").body
 
 
-def test_a_copy_that_has_missed_an_update_rejects_the_next_one() -> None:
+def test_a_copy_that_has_missed_an_update_rejects_the_next_one():
     network = Clock()
     first, _, outdated = form_cluster(network, 3)
     call(first, "PUT", "/db?q=1")
@@ -249,7 +246,7 @@ def test_a_copy_that_has_missed_an_update_rejects_the_next_one() -> None:
 
 
 @pytest.mark.parametrize("loses_volume", [False, True])
-def test_the_copies_vote_on_security_and_a_new_file_votes_too(*, loses_volume: bool) -> None:
+def test_the_copies_vote_on_security_and_a_new_file_votes_too(*, loses_volume):
     network, wanted = Clock(), {"members": {"names": ["ann"]}}
     nodes = away, second, third = form_cluster(network, 3)
     call(away, "PUT", "/db?q=1")
@@ -264,7 +261,7 @@ def test_the_copies_vote_on_security_and_a_new_file_votes_too(*, loses_volume: b
     assert [ask_own_copy(node, "_security") for node in nodes] == [expected] * 3
 
 
-def test_a_member_that_has_missed_a_deletion_writes_its_own_revision_of_a_shard_map() -> None:
+def test_a_member_that_has_missed_a_deletion_writes_its_own_revision_of_a_shard_map():
     network, path = Clock(), "/_node/_local/_dbs/db"
     first, second = form_cluster(network, 2)
     call(first, "PUT", "/db")
@@ -281,7 +278,7 @@ def test_a_member_that_has_missed_a_deletion_writes_its_own_revision_of_a_shard_
 
 
 @pytest.mark.slow
-def test_hundreds_of_nodes_form_a_cluster() -> None:
+def test_hundreds_of_nodes_form_a_cluster():
     nodes = form_cluster(Network(pace=0), 300)
     assert are_connected(nodes)
     assert {node.state for node in nodes} == {"cluster_finished"}

@@ -5,7 +5,6 @@ If they differ, correct the simulator: the other tests rely on it.
 
 import functools
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -26,7 +25,6 @@ from tests.support.setups.nodes import (
     send_request,
     start_in_order,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -40,7 +38,7 @@ NOT_SIMULATED = {"_rev", "seeds"}
 """Keys of answers: the simulator has its own hash function, and no details about seeds."""
 
 
-def outcome(sandbox: Sandbox, *words: str, pod: str | None = None, **variables: str) -> object:
+def outcome(sandbox, *words, pod=None, **variables):
     """Runs the command, and returns its result without times, addresses and sentences."""
     ended = run(sandbox, *words, pod=pod, **variables)
     return {
@@ -53,7 +51,7 @@ def outcome(sandbox: Sandbox, *words: str, pod: str | None = None, **variables: 
     }
 
 
-def answers(sandbox: Sandbox) -> object:
+def answers(sandbox):
     """Returns what each node answers to the requests that operators know."""
     paths = ("/_up", "/_membership", "/_cluster_setup", "/_all_dbs", "/orders/first")
     found = {}
@@ -67,7 +65,7 @@ def answers(sandbox: Sandbox) -> object:
     return found
 
 
-def cluster_with_data(make: Make, nodes: int) -> Sandbox:
+def cluster_with_data(make, nodes):
     sandbox = form_cluster(make(nodes))
     put(sandbox, "couchdb-0", ANN, USER)
     put(sandbox, "couchdb-0", "/orders")
@@ -79,7 +77,7 @@ def cluster_with_data(make: Make, nodes: int) -> Sandbox:
     return sandbox
 
 
-def new_nodes(make: Make) -> Iterator[object]:
+def new_nodes(make):
     sandbox = make(3)
     yield answers(sandbox)
     for command in ("check", "plan", "run", "run", "plan", "check"):
@@ -87,14 +85,14 @@ def new_nodes(make: Make) -> Iterator[object]:
     yield answers(sandbox)
 
 
-def one_pod_after_the_other(make: Make) -> Iterator[object]:
+def one_pod_after_the_other(make):
     sandbox = start_in_order(make(2))
     for pod in sandbox.pods:
         yield outcome(sandbox, "run", pod=pod)
     yield answers(sandbox)
 
 
-def a_scale_up_from_one_node(make: Make) -> Iterator[object]:
+def a_scale_up_from_one_node(make):
     sandbox = cluster_with_data(make, 1)
     sandbox.scale(3)
     for command in ("check", "run", "check"):
@@ -102,7 +100,7 @@ def a_scale_up_from_one_node(make: Make) -> Iterator[object]:
     yield answers(sandbox)
 
 
-def a_restarted_container(make: Make) -> Iterator[object]:
+def a_restarted_container(make):
     sandbox = cluster_with_data(make, 3)
     sandbox.restart("couchdb-2")
     yield outcome(sandbox, "check", "--wait")
@@ -111,7 +109,7 @@ def a_restarted_container(make: Make) -> Iterator[object]:
     yield answers(sandbox)
 
 
-def a_lost_volume(make: Make) -> Iterator[object]:
+def a_lost_volume(make):
     sandbox = cluster_with_data(make, 3)
     sandbox.lose_volume("couchdb-0")
     yield run(sandbox).code  # the steps depend on how much CouchDB has done by itself
@@ -120,7 +118,7 @@ def a_lost_volume(make: Make) -> Iterator[object]:
     yield answers(sandbox)
 
 
-def a_scale_down_without_a_drain(make: Make) -> Iterator[object]:
+def a_scale_down_without_a_drain(make):
     sandbox = cluster_with_data(make, 3)
     sandbox.scale(2)
     for command in ("check", "run"):
@@ -128,7 +126,7 @@ def a_scale_down_without_a_drain(make: Make) -> Iterator[object]:
     yield answers(sandbox)
 
 
-def a_node_that_is_down(make: Make) -> Iterator[object]:
+def a_node_that_is_down(make):
     sandbox = cluster_with_data(make, 3)
     sandbox.stop("couchdb-1")
     yield outcome(sandbox, "check")
@@ -136,7 +134,7 @@ def a_node_that_is_down(make: Make) -> Iterator[object]:
     yield outcome(sandbox, "run", QUICK)
 
 
-def two_clusters(make: Make) -> Iterator[object]:
+def two_clusters(make):
     sandbox = make(2)
     for pod in sandbox.pods:
         finish_setup(sandbox, pod)
@@ -149,7 +147,7 @@ def two_clusters(make: Make) -> Iterator[object]:
     yield answers(sandbox)
 
 
-def a_member_that_does_not_exist(make: Make) -> Iterator[object]:
+def a_member_that_does_not_exist(make):
     sandbox = make(2)
     put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{DEAD}", {})
     yield outcome(sandbox, "run")
@@ -158,14 +156,14 @@ def a_member_that_does_not_exist(make: Make) -> Iterator[object]:
     yield answers(sandbox)
 
 
-def a_wrong_password(make: Make) -> Iterator[object]:
+def a_wrong_password(make):
     sandbox = make(1)
     for _ in range(2):  # since 3.4, this locks the account
         yield outcome(sandbox, "run", COUCHDB_USER="admin", COUCHDB_PASSWORD="wrong")
     yield outcome(sandbox, "run")
 
 
-def a_busy_document(make: Make) -> Iterator[object]:
+def a_busy_document(make):
     """A file remembers ``_revs_limit`` revisions. An older one returns as a conflict, and outlasts
     a deletion."""
     sandbox = form_cluster(make(1))
@@ -175,10 +173,10 @@ def a_busy_document(make: Make) -> Iterator[object]:
     (path,) = (path for path in send("/_node/_local/_all_dbs") if "/orders." in path)
     file = f"/_node/_local/{quote(path, safe='')}"
 
-    def name(number: int) -> str:
+    def name(number):
         return f"{number}-{number:032}"
 
-    def replicate(last: int, first: int, *, deleted: bool = False) -> Iterator[object]:
+    def replicate(last, first, *, deleted=False):
         history = {"start": last, "ids": [f"{number:032}" for number in range(last, first - 1, -1)]}
         document = {"_id": "d", "_rev": name(last), "_revisions": history, "_deleted": deleted}
         send(f"{file}/_bulk_docs", "POST", {"docs": [document], "new_edits": False})
@@ -217,7 +215,7 @@ def a_busy_document(make: Make) -> Iterator[object]:
         a_busy_document,
     ],
 )
-def test_both_kinds_of_nodes_agree(scenario: Scenario, make_sandbox: Make, real_home: Path) -> None:
+def test_both_kinds_of_nodes_agree(scenario, make_sandbox, real_home):
     make = functools.partial(make_sandbox, password=REAL_PASSWORD, version=version_of(real_home))
     simulated = list(scenario(make))
     real = list(scenario(functools.partial(make, real=real_home)))

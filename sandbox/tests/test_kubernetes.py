@@ -4,7 +4,6 @@ Its errors and objects are compared with recordings of a real API server.
 """
 
 import json
-from typing import Any
 
 import pytest
 
@@ -19,7 +18,7 @@ CORE = "/api/v1/namespaces/couch"
 
 
 @pytest.fixture
-def api() -> KubernetesApi:
+def api():
     """An API server with the recorded objects and two users."""
     api = KubernetesApi()
     for name in ("statefulset-5-all-ready", "secret", "configmap", "endpoints-5-all-ready"):
@@ -31,7 +30,7 @@ def api() -> KubernetesApi:
     return api
 
 
-def ask(api: KubernetesApi, path: str, token: str | None = "admin's", method: str = "GET") -> Any:
+def ask(api, path, token="admin's", method="GET"):
     headers = {} if token is None else {"authorization": f"Bearer {token}"}
     answer = api.handle(Request.of(method, path, headers))
     return answer.status, json.loads(answer.content)
@@ -52,9 +51,7 @@ def ask(api: KubernetesApi, path: str, token: str | None = "admin's", method: st
         (f"{CORE}/secrets/couchdb", "stale", "status-401-badtoken"),
     ],
 )
-def test_errors_equal_the_recorded_ones(
-    api: KubernetesApi, path: str, token: str | None, name: str
-) -> None:
+def test_errors_equal_the_recorded_ones(api, path, token, name):
     assert ask(api, path, token) == (recorded(name)["code"], recorded(name))
 
 
@@ -72,7 +69,7 @@ def test_errors_equal_the_recorded_ones(
         ),
     ],
 )
-def test_objects_equal_the_recorded_ones(api: KubernetesApi, path: str, name: str) -> None:
+def test_objects_equal_the_recorded_ones(api, path, name):
     status, simulated = ask(api, path)
     real = recorded(name)
     for obj in (simulated, real, *simulated.get("items", ()), *real.get("items", ())):
@@ -80,8 +77,8 @@ def test_objects_equal_the_recorded_ones(api: KubernetesApi, path: str, name: st
     assert (status, simulated) == (200, real)
 
 
-def test_the_last_matching_rule_counts(api: KubernetesApi) -> None:
-    def status(path: str) -> Any:
+def test_the_last_matching_rule_counts(api):
+    def status(path):
         return ask(api, path, "setup's")[0]
 
     couchdb, other = f"{CORE}/secrets/couchdb", f"{CORE}/secrets/other"

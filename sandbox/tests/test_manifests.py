@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from couchdiscover_sandbox.image import Startup, parse_ini, read_startup
+from couchdiscover_sandbox.image import parse_ini, read_startup
 from couchdiscover_sandbox.invocations import in_template
 from couchdiscover_sandbox.kubelet import NotStartedError, PodContext
 from couchdiscover_sandbox.manifests import MAX_BYTES, ManifestError, Manifests, add
@@ -34,13 +34,13 @@ data: {A: from the map, x.ini: "[a]"}
 """
 
 
-def manifests(text: str = OBJECTS) -> Manifests:
+def manifests(text=OBJECTS):
     result = Manifests()
     add(result, text, "a test", "db")
     return result
 
 
-def container(**fields: Any) -> Container:
+def container(**fields):
     return msgspec.convert({"name": "couchdb", "image": "couchdb:3.5.2", **fields}, Container)
 
 
@@ -74,22 +74,20 @@ NO_SELECTOR = """{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: s},
         pytest.param("#" * (MAX_BYTES + 1), "it exceeds", id="a large file"),
     ],
 )
-def test_an_invalid_manifest_raises_an_error_that_names_the_problem(
-    text: str, problem: str
-) -> None:
+def test_an_invalid_manifest_raises_an_error_that_names_the_problem(text, problem):
     with pytest.raises(ManifestError) as caught:
         manifests(text)
     assert problem in str(caught.value)
     assert "not-base64" not in str(caught.value), "it could be a password"
 
 
-def test_a_placeholder_in_a_secret_is_kept() -> None:
+def test_a_placeholder_in_a_secret_is_kept():
     placeholder = "ENC[AES256_GCM,data:AA]"
     result = manifests(OBJECTS.replace("c2VjcmV0", f"'{placeholder}'"))
     assert result.texts("Secret", "db", "s") == {"a": "plain", "b": placeholder}
 
 
-def test_a_list_from_kubectl_get() -> None:
+def test_a_list_from_kubectl_get():
     text = """{apiVersion: v1, kind: List, items: [{apiVersion: v1, kind: Secret, data: null,
         metadata: {name: s, namespace: n, uid: u, labels: {a: =}}}]}"""
     (secret,) = manifests(text).objects.values()
@@ -99,7 +97,7 @@ def test_a_list_from_kubectl_get() -> None:
 # --- the kubelet ---
 
 
-def reference(kind: str, key: str, **fields: Any) -> dict[str, Any]:
+def reference(kind, key, **fields):
     name = {"secretKeyRef": "s", "configMapKeyRef": "c"}[kind]
     return {"valueFrom": {kind: {"name": name, "key": key, **fields}}}
 
@@ -121,9 +119,7 @@ def reference(kind: str, key: str, **fields: Any) -> dict[str, Any]:
         pytest.param({}, "", id="no value"),
     ],
 )
-def test_a_variable_is_resolved_from_its_value_or_reference(
-    entry: dict[str, Any], value: str | None
-) -> None:
+def test_a_variable_is_resolved_from_its_value_or_reference(entry, value):
     context = PodContext(manifests(), "db", {"metadata.name": "couchdb-0"})
     pod = {"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
     env = [pod, {"name": "X", **entry}, {"name": "LATER", "value": "1"}]
@@ -134,12 +130,12 @@ def test_a_variable_is_resolved_from_its_value_or_reference(
 @pytest.mark.parametrize(
     "entry", [reference("secretKeyRef", "none"), reference("configMapKeyRef", "none")]
 )
-def test_a_reference_to_a_missing_key(entry: dict[str, Any]) -> None:
+def test_a_reference_to_a_missing_key(entry):
     with pytest.raises(NotStartedError, match="no key 'none'"):
         PodContext(manifests(), "db", {}).environment(container(env=[{"name": "X", **entry}]))
 
 
-def test_config_map_mounts_become_files_and_other_mounts_are_unknown() -> None:
+def test_config_map_mounts_become_files_and_other_mounts_are_unknown():
     volume = {"name": "v", "configMap": {"name": "c"}}
     pod = msgspec.convert({"containers": [], "volumes": [volume]}, PodSpec)
     mounts = [
@@ -160,9 +156,7 @@ def test_config_map_mounts_become_files_and_other_mounts_are_unknown() -> None:
 # --- the image ---
 
 
-def start(
-    environment: dict[str, str], files: dict[str, str] | None = None, **fields: Any
-) -> Startup:
+def start(environment, files=None, **fields):
     return read_startup(container(**fields), {**CREDENTIALS, **environment}, files or {}, [], HOSTS)
 
 
@@ -182,9 +176,7 @@ def start(
         ({"NODENAME": "a.b", "COUCHDB_ERLANG_COOKIE": "monster"}, [], "couchdb@a.b", "monster"),
     ],
 )
-def test_variables_and_flags_set_the_node_name_or_crash_the_node(
-    environment: dict[str, str], args: list[str], name: str, crash: str
-) -> None:
+def test_variables_and_flags_set_the_node_name_or_crash_the_node(environment, args, name, crash):
     startup = start(environment, args=args)
     assert startup.name == name
     assert crash in startup.crash
@@ -207,17 +199,17 @@ def test_variables_and_flags_set_the_node_name_or_crash_the_node(
         ("example.com/fabric-couchdb/couchdb:2.5.4", "3.5.2"),  # the version of another program
     ],
 )
-def test_the_version_comes_from_the_image_tag_or_is_the_default(image: str, version: str) -> None:
+def test_the_version_comes_from_the_image_tag_or_is_the_default(image, version):
     assert start({}, image=image).version == version
 
 
 @pytest.mark.parametrize(("version", "zone"), [("3.4.3", None), ("3.5.0", None), ("3.5.1", "")])
-def test_an_empty_zone_variable_sets_a_zone_from_3_5_1_on(version: str, zone: str | None) -> None:
+def test_an_empty_zone_variable_sets_a_zone_from_3_5_1_on(version, zone):
     """A version that reads COUCHDB_ZONE treats even an empty value as a zone."""
     assert start({"COUCHDB_ZONE": ""}, image=f"couchdb:{version}").zone == zone
 
 
-def test_a_single_setcookie_flag_overrides_the_cookie_variable() -> None:
+def test_a_single_setcookie_flag_overrides_the_cookie_variable():
     """Erlang ignores a flag that is given twice, even with the same value."""
     variable, twice = {"COUCHDB_ERLANG_COOKIE": "v"}, {"ERL_FLAGS": "-setcookie f -setcookie f"}
     assert start(variable).cookie == "v"
@@ -226,19 +218,19 @@ def test_a_single_setcookie_flag_overrides_the_cookie_variable() -> None:
     assert start(twice).cookie != start(twice).cookie, "each container generates its own"
 
 
-def test_without_a_cookie_each_container_generates_its_own() -> None:
+def test_without_a_cookie_each_container_generates_its_own():
     for variables in ({}, {"COUCHDB_ERLANG_COOKIE": ""}):
         assert start(variables).cookie != start(variables).cookie
 
 
 @pytest.mark.parametrize("mount", ["/opt/couchdb/.erlang.cookie", ETC, f"{ETC}/vm.args"])
-def test_a_cookie_that_we_cannot_see_is_listed_as_not_simulated(mount: str) -> None:
+def test_a_cookie_that_we_cannot_see_is_listed_as_not_simulated(mount):
     first, second = (read_startup(container(), CREDENTIALS, {}, [mount], HOSTS) for _ in range(2))
     assert first.cookie == second.cookie
     assert "Erlang cookie" in " ".join(first.notes)
 
 
-def test_later_ini_files_override_earlier_ones() -> None:
+def test_later_ini_files_override_earlier_ones():
     files = {
         f"{ETC}/local.d/a.ini": "[x]\na = 3\n",
         f"{ETC}/default.d/b.ini": "[x]\na = 1\nb = 1\n",

@@ -18,7 +18,6 @@ import pytest
 
 from couchdiscover_sandbox.couchdb import Node
 from couchdiscover_sandbox.couchdb.config import Sections
-from couchdiscover_sandbox.http import Response
 from tests.support.setups.direct_calls import INI, Clock, call, request
 
 SLOW = 0.9
@@ -35,7 +34,7 @@ SKIPPED_ACTIONS = ("add_node", "receive_cookie", "remove_node", "nonsense", "nos
 
 
 @functools.cache
-def recorded(name: str) -> list[dict[str, Any]]:
+def recorded(name):
     path = Path(__file__).parents[2] / "tests" / "recorded" / f"{name}.json"
     exchanges: list[dict[str, Any]] = json.loads(path.read_text())
     return exchanges
@@ -44,7 +43,7 @@ def recorded(name: str) -> list[dict[str, Any]]:
 class Replay(Clock):
     """Simulated nodes in place of the recorded ones."""
 
-    def __init__(self, count: int, domain: str, **options: Any) -> None:
+    def __init__(self, count, domain, **options):
         super().__init__()
         names = [f"couchdb@{domain.format(i)}" for i in range(count)]
         self.members = [Node(self, name=name, **options) for name in names]
@@ -69,45 +68,45 @@ class Recording:
     """Events by the number of the exchange before which they happened."""
     file: str = "couchdb-3.5.2"
 
-    def __str__(self) -> str:
+    def __str__(self):
         return f"{self.file.removeprefix('couchdb-')}: {self.first} to {self.last}"
 
 
-def stop(*indexes: int) -> Event:
-    def event(replay: Replay) -> None:
+def stop(*indexes):
+    def event(replay):
         for index in indexes:
             replay.members[index].stop()
 
     return event
 
 
-def start(index: int, then: float = 0.0) -> Event:
-    def event(replay: Replay) -> None:
+def start(index, then=0.0):
+    def event(replay):
         replay.members[index].start()
         replay.wait(then)
 
     return event
 
 
-def put(path: str, body: Any = None) -> Event:
+def put(path, body=None):
     return lambda replay: replay.members[0].handle(request("PUT", path, body))
 
 
-def maintenance(value: str) -> Event:
+def maintenance(value):
     return lambda replay: replay.members[1].config.set("couchdb", "maintenance_mode", value)
 
 
-def freeze(replay: Replay) -> None:
+def freeze(replay):
     replay.members[2].freeze()
     replay.wait(70)  # CouchDB does not answer while it is connected to a frozen node
 
 
-def change_settings(replay: Replay) -> None:
+def change_settings(replay):
     replay.members[1].config.set("chttpd_auth", "secret", "another")
     replay.members[2].wipe(data=False)
 
 
-def stop_two(replay: Replay) -> None:
+def stop_two(replay):
     put("/db1")(replay)
     put("/_users/org.couchdb.user:bob", {})(replay)
     stop(0, 1)(replay)
@@ -165,7 +164,7 @@ RECORDINGS = [
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=str)
-def test_answers_are_as_recorded(recording: Recording) -> None:
+def test_answers_are_as_recorded(recording):
     is_newest = recording.file == "couchdb-3.5.2"
     domain = ("rec-{}.rec" if is_newest else "couchdb-{}.couchdb") + ".default.svc.cluster.local"
     release = recording.file.removeprefix("couchdb-")
@@ -184,7 +183,7 @@ def test_answers_are_as_recorded(recording: Recording) -> None:
     assert not errors, "\n".join(errors)
 
 
-def repeat(replay: Replay, exchange: dict[str, Any], password: str) -> Response | None:
+def repeat(replay, exchange, password):
     """Sends a recorded request to the simulated node. Returns the answer, None if it is skipped."""
     sent, node = exchange["request"], replay.members[int(exchange["node"][-1])]
     path, body = sent["path"], sent["body"]
@@ -210,9 +209,7 @@ def repeat(replay: Replay, exchange: dict[str, Any], password: str) -> Response 
     return call(node, sent["method"], path, body, credentials=credentials)
 
 
-def differences(
-    exchange: dict[str, Any], answer: Response, seconds: float, number: int
-) -> list[str]:
+def differences(exchange, answer, seconds, number):
     """Returns how an answer differs from the recorded one. It may have fewer keys."""
     real, errors = exchange["response"], []
     body = json.loads(answer.content or '""')
@@ -232,7 +229,7 @@ def differences(
     return [f"{title}: {error}" for error in errors]
 
 
-def select(recorded_body: Any, body: Any) -> Any:
+def select(recorded_body, body):
     """Returns a recorded body with only those keys that the simulated one has."""
     if (
         isinstance(recorded_body, list)
@@ -245,7 +242,7 @@ def select(recorded_body: Any, body: Any) -> Any:
     return {key: select(value, body[key]) for key, value in recorded_body.items() if key in body}
 
 
-def normalize(value: Any, key: str = "") -> Any:
+def normalize(value, key=""):
     """Returns a body in which random and measured values are replaced by their types."""
     if key in ("uuid", "secret", "ref", "sizes", "instance_start_time", "uptime", "shard_suffix",
                "port", "bind_address", "update_seq", "changelog"):  # fmt: skip
@@ -263,7 +260,7 @@ def normalize(value: Any, key: str = "") -> Any:
 # --- a node's own files ---
 
 
-def shape(value: Any) -> Any:
+def shape(value):
     """Returns a value with keys and types only, and of each list only the first entry."""
     if isinstance(value, dict):
         return {"node" if "@" in key else key: shape(item) for key, item in value.items()}
@@ -282,7 +279,7 @@ FILES = {
 
 
 @pytest.mark.parametrize("number", FILES)
-def test_files_are_as_recorded(number: int) -> None:
+def test_files_are_as_recorded(number):
     replay = Replay(2, "couchdb-{}.couchdb.prod.svc.cluster.local", ini=INI)
     first, second = replay.members
     put(f"/_node/_local/_nodes/{second.name}", {})(replay)

@@ -28,7 +28,7 @@ VOLUMES = [
 ]
 
 
-def with_helper(place: str, fields: Object, **pod_fields: object) -> list[Object]:
+def with_helper(place, fields, **pod_fields):
     """Returns working manifests with one more container."""
     objects = list(yaml.safe_load_all(MANIFEST.read_text()))
     pod = objects[-1]["spec"]["template"]["spec"]
@@ -37,18 +37,18 @@ def with_helper(place: str, fields: Object, **pod_fields: object) -> list[Object
     return objects
 
 
-def faults_of(objects: list[Object]) -> str:
+def faults_of(objects):
     manifests = Manifests()
     add(manifests, yaml.safe_dump_all(objects), "the test", "default")
     pod = spec_of(manifests.find("StatefulSet")[0], StatefulSetSpec).template.spec
     return "\n".join(find_faults(manifests, "default", pod, ["data"]))
 
 
-def mount(name: str, **more: str) -> Object:
+def mount(name, **more):
     return {"volumeMounts": [{"name": name, "mountPath": "/mnt", **more}]}
 
 
-def variable(**source: Object) -> Object:
+def variable(**source):
     return {"env": [{"name": "X", "valueFrom": source}]}
 
 
@@ -124,16 +124,14 @@ def variable(**source: Object) -> Object:
         ),
     ],
 )
-def test_a_container_that_cannot_start_is_reported_as_a_fault(
-    place: str, fields: Object, fault: str
-) -> None:
+def test_a_container_that_cannot_start_is_reported_as_a_fault(place, fields, fault):
     faults = faults_of(with_helper(place, fields))
     assert fault in faults
     assert bool(faults) == bool(fault)
 
 
-def test_a_container_overrides_the_user_of_the_pod() -> None:
-    def faults(**own: object) -> str:
+def test_a_container_overrides_the_user_of_the_pod():
+    def faults(**own):
         shared = {"runAsNonRoot": True, "runAsUser": 5984}
         fields = {"securityContext": own}
         return faults_of(with_helper("initContainers", fields, securityContext=shared))
@@ -142,21 +140,21 @@ def test_a_container_overrides_the_user_of_the_pod() -> None:
     assert not faults(runAsUser=0, runAsNonRoot=False)
 
 
-def rehearse(objects: list[Object], timeout: str = "1s") -> tuple[int, str]:
+def rehearse(objects, timeout="1s"):
     text = json.dumps({"kind": "List", "items": objects}).encode()
     words = ["demo", "--manifest", "-", "--timeout", timeout]
     ended = fork_server().fork(words, {"PATH": "/usr/bin:/bin"}, stdin=text).wait(300)
     return ended.code, ended.out
 
 
-def test_the_rehearsal_lists_all_reasons() -> None:
+def test_the_rehearsal_lists_all_reasons():
     fields = mount("typo") | {"envFrom": [{"secretRef": {"name": name}} for name in "ab"]}
     code, output = rehearse(with_helper("containers", fields))
     assert code == 4
     assert all(text in output for text in ("no such volume", "Secret a is", "Secret b is"))
 
 
-def test_a_job_that_mounts_an_unknown_volume_cannot_start() -> None:
+def test_a_job_that_mounts_an_unknown_volume_cannot_start():
     pod = {"containers": [{"name": "run", "image": "couchdiscover", **mount("typo")}]}
     job = {"kind": "Job", "metadata": {"name": "form"}, "spec": {"template": {"spec": pod}}}
     code, output = rehearse([*with_helper("containers", {}), {"apiVersion": "batch/v1", **job}])
@@ -182,14 +180,14 @@ def test_run_in_a_container_that_is_restarted(place: str, fields: Object, code: 
     assert ("must not be an ordinary container" in output) is (code != 0)
 
 
-def test_an_idle_container_with_the_image_of_couchdb() -> None:
+def test_an_idle_container_with_the_image_of_couchdb():
     """As in the README, but CouchDB's container is named db."""
     idle = {"image": "couchdb", "command": ["tini", "sleep", "infinity"]}
     code, output = rehearse(with_helper("containers", idle), "2m")
     assert code == 0, output
 
 
-def test_a_failing_readiness_probe_is_named() -> None:
+def test_a_failing_readiness_probe_is_named():
     objects = with_helper("containers", {})
     spec = objects[-1]["spec"]
     spec["replicas"] = 1
@@ -200,7 +198,7 @@ def test_a_failing_readiness_probe_is_named() -> None:
     assert "The readinessProbe fails." in output, output
 
 
-def test_a_pod_whose_run_has_failed_does_not_blame_its_probe() -> None:
+def test_a_pod_whose_run_has_failed_does_not_blame_its_probe():
     helper = {"image": "couchdiscover", "args": ["run", "--cluster-state=existing"]}
     objects = with_helper("initContainers", helper)
     objects[-1]["spec"]["replicas"] = 1
@@ -209,7 +207,7 @@ def test_a_pod_whose_run_has_failed_does_not_blame_its_probe() -> None:
     assert "`run` has not succeeded." in output, output
 
 
-def test_nodes_without_an_erlang_cookie_form_no_cluster() -> None:
+def test_nodes_without_an_erlang_cookie_form_no_cluster():
     objects = with_helper("containers", {})
     couchdb = objects[-1]["spec"]["template"]["spec"]["containers"][0]
     couchdb["env"].append({"name": "COUCHDB_ERLANG_COOKIE", "value": ""})
@@ -218,7 +216,7 @@ def test_nodes_without_an_erlang_cookie_form_no_cluster() -> None:
     assert "cookie" in output, output
 
 
-def test_too_many_replicas_are_refused() -> None:
+def test_too_many_replicas_are_refused():
     objects = with_helper("containers", {})
     objects[-1]["spec"]["replicas"] = 2**31 - 1
     assert rehearse(objects)[0] == 2

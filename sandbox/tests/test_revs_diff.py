@@ -5,8 +5,7 @@ The simulator was once more lenient than CouchDB, which hid that ``adopt`` refus
 
 import pytest
 
-from tests.support.setups.nodes import Make, ask
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask
 
 ANCESTOR, LEAF, UNKNOWN = f"1-{'a' * 32}", f"2-{'b' * 32}", f"9-{'c' * 32}"
 
@@ -20,7 +19,7 @@ REVISIONS = {
 }
 
 
-def answers_of(sandbox: Sandbox) -> dict[str, object]:
+def answers_of(sandbox):
     ask(sandbox, "couchdb-0", "/odd?q=1", "PUT")
     (path,) = (
         name for name in ask(sandbox, "couchdb-0", "/_node/_local/_all_dbs") if "odd" in name
@@ -38,7 +37,7 @@ def answers_of(sandbox: Sandbox) -> dict[str, object]:
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_both_kinds_of_nodes_agree(real_sandbox: Make, make_sandbox: Make) -> None:
+def test_both_kinds_of_nodes_agree(real_sandbox, make_sandbox):
     real = answers_of(real_sandbox(1))
     assert real["a leaf twice"] == {"x": {"missing": [LEAF]}}
     assert answers_of(make_sandbox(1)) == real

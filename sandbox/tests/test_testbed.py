@@ -9,9 +9,6 @@ import signal
 import subprocess
 import sys
 import textwrap
-from collections.abc import Callable
-from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -22,7 +19,7 @@ from tests.support.stubs.recorded import recorded
 from tests.support.waiting import wait_until
 
 
-def shape(value: Any) -> Any:
+def shape(value):
     """Returns a value with keys and types only, and of each list only the first entry."""
     if isinstance(value, dict):
         return {key: shape(item) for key, item in value.items()}
@@ -35,7 +32,7 @@ def shape(value: Any) -> Any:
 
 
 @pytest.mark.parametrize(("running", "name"), [(False, "2-init-running"), (True, "5-all-ready")])
-def test_endpoint_slices_are_as_recorded(running: bool, name: str) -> None:
+def test_endpoint_slices_are_as_recorded(running, name):
     real = recorded(f"endpointslices-{name}")["items"][0]
     with Sandbox(3, running=running) as sandbox:
         (simulated,) = sandbox.api.find("EndpointSlice", "default")
@@ -46,11 +43,11 @@ def test_endpoint_slices_are_as_recorded(running: bool, name: str) -> None:
     assert simulated["metadata"].keys() <= real["metadata"].keys()
 
 
-def stop(sandbox: Sandbox) -> None:
+def stop(sandbox):
     sandbox.stop("couchdb-0")
 
 
-def terminate(sandbox: Sandbox) -> None:
+def terminate(sandbox):
     sandbox.set_phase("couchdb-0", "terminating")
 
 
@@ -64,9 +61,7 @@ def terminate(sandbox: Sandbox) -> None:
         (terminate, False, (False, True, True)),
     ],
 )
-def test_pods_that_are_not_ready(
-    event: Callable[[Sandbox], None], publishes_all: bool, conditions: tuple[bool, ...]
-) -> None:
+def test_pods_that_are_not_ready(event, publishes_all, conditions):
     with Sandbox(2, publish_not_ready=publishes_all) as sandbox:
         event(sandbox)
         (endpoint_slice,) = sandbox.api.find("EndpointSlice", "default")
@@ -79,7 +74,7 @@ def test_pods_that_are_not_ready(
         assert (status["replicas"], status["readyReplicas"]) == (2, 1)
 
 
-def test_nodes_with_a_shared_address_have_different_ports() -> None:
+def test_nodes_with_a_shared_address_have_different_ports():
     """On macOS there is only 127.0.0.1."""
     addresses = Addresses()
     addresses.has_hosts = False
@@ -122,7 +117,7 @@ SCRIPT = """
 """
 
 
-def is_running(group: int) -> bool:
+def is_running(group):
     """Whether a process group has a running process."""
     command = ["ps", "-eo", "pgid=,stat="]
     listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout
@@ -131,7 +126,7 @@ def is_running(group: int) -> bool:
 
 
 @pytest.mark.skipif(not Addresses().has_hosts, reason="this system has only 127.0.0.1")
-def test_node_processes_end_if_the_sandbox_is_killed(tmp_path: Path) -> None:
+def test_node_processes_end_if_the_sandbox_is_killed(tmp_path):
     program = tmp_path / "bin" / "couchdb"
     program.parent.mkdir()
     program.write_text(FAKE.format(python=sys.executable))

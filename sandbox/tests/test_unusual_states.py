@@ -14,11 +14,9 @@ import json
 import re
 import signal
 import time
-from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 import pytest
@@ -30,8 +28,6 @@ from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.release import version_of
 from tests.support.running.processes import REAL_PASSWORD
 from tests.support.running.runs import form_cluster
-from tests.support.setups.nodes import Make
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -88,7 +84,7 @@ class Difference(NamedTuple):
     real_status: str
     simulated_status: str
 
-    def covers(self, case: Case, real: Reply, simulated: Reply) -> bool:
+    def covers(self, case, real, simulated):
         values = (*case, str(real.status), str(simulated.status))
         return all(map(re.fullmatch, self, values))
 
@@ -122,7 +118,7 @@ KNOWN_DIFFERENCES = [
 ]
 
 
-def summarize(path: str, status: int, body: Any) -> object:
+def summarize(path, status, body):
     """Returns the parts of a response's body that couchdiscover could use."""
     if status >= 400:
         reason = body.get("reason", body.get("status"))
@@ -137,7 +133,7 @@ def summarize(path: str, status: int, body: Any) -> object:
     return summarize_object(path, body)
 
 
-def summarize_object(path: str, body: dict[str, Any]) -> object:
+def summarize_object(path, body):
     if "results" in body:
         rows = body["results"]
         return sorted((row["id"], len(row["changes"]), "deleted" in row) for row in rows)
@@ -150,13 +146,13 @@ def summarize_object(path: str, body: dict[str, Any]) -> object:
     return {key: body[key] for key in keys & body.keys()}
 
 
-def summarize_row(row: dict[str, Any]) -> str:
+def summarize_row(row):
     name = re.sub(r"(shard-sync|purge-mem3)-.*", r"\1", row["key"])  # the rest comes from UUIDs
     conflicts = len((row.get("doc") or {}).get("_conflicts", ()))
     return f"{name} {row.get('error')} {row.get('value', {}).get('deleted')} {conflicts}"
 
 
-def reads_of_the_node(database: str, file: str) -> list[Call]:
+def reads_of_the_node(database, file):
     """Returns the reads that a node responds to from its own files."""
     with_conflicts = "_all_docs?include_docs=true&conflicts=true"
     paths = [
@@ -187,7 +183,7 @@ def reads_of_the_node(database: str, file: str) -> list[Call]:
     ]
 
 
-def reads_of_the_cluster(database: str, file: str, peer: str) -> list[Call]:
+def reads_of_the_cluster(database, file, peer):
     """Returns the reads that involve other nodes. They can create missing files."""
     system = ["_replicator", "_users"]
     paths = [
@@ -203,7 +199,7 @@ def reads_of_the_cluster(database: str, file: str, peer: str) -> list[Call]:
     return [*(Call("GET", path) for path in paths), login]
 
 
-def writes(database: str, file: str, peer: str) -> list[Call]:
+def writes(database, file, peer):
     """Returns writes that leave the state as it is."""
     deletion = {"_id": "_local/gone", "_rev": "0-1", "_deleted": True}
     return [
@@ -222,13 +218,13 @@ def writes(database: str, file: str, peer: str) -> list[Call]:
 class Tour:
     """Takes a cluster of three nodes through the states, and records the responses."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox):
         self.sandbox = sandbox
         self.replies: dict[Case, Reply] = {}
         self.files: dict[str, str] = {}
         """By database, the quoted path of its only file when it was first created."""
 
-    def play(self) -> dict[Case, Reply]:
+    def play(self):
         for database in ("orders", "missing", "deleted", "again", "away", "twice"):
             self.files[database] = self.create(database)
         time.sleep(REPLICATION_SECONDS)
@@ -245,7 +241,7 @@ class Tour:
 
     # -- the states
 
-    def maintenance_modes(self) -> None:
+    def maintenance_modes(self):
         states = {
             "maintenance here": [FIRST],
             "maintenance of a peer": [THIRD],
@@ -257,7 +253,7 @@ class Tour:
                 self.probe(state)
                 self.record(state, [Call("PUT", f"/new{number}?q=1")])
 
-    def missed_update(self) -> None:
+    def missed_update(self):
         """The copy stays at revision 1, because it rejects an update of revision 2."""
         time.sleep(REPLICATION_SECONDS)  # so that no replication is pending that would repair it
         with self.in_maintenance(THIRD):
@@ -267,7 +263,7 @@ class Tour:
         case = Case("a copy has missed an update", "its revision after the next update")
         self.replies[case] = Reply(200, VARYING.sub("", stored))
 
-    def missing_files(self) -> None:
+    def missing_files(self):
         file = f"{OWN}/{self.files['missing']}"
         self.ask("DELETE", file)
         self.probe("file is missing", "missing", with_writes=False)
@@ -275,7 +271,7 @@ class Tour:
         self.ask("PUT", file)
         self.probe("file is new", "missing", with_writes=False)
 
-    def deleted_databases(self) -> None:
+    def deleted_databases(self):
         self.ask("DELETE", "/deleted")
         self.ask("DELETE", "/again")
         time.sleep(1.5)  # file names contain the second in which their database was created
@@ -283,7 +279,7 @@ class Tour:
         self.create("again")
         self.probe("database is created again, old file", "again")
 
-    def silent_peer(self) -> None:
+    def silent_peer(self):
         """After the restart, the first node is no longer connected to the frozen one."""
         with self.frozen(THIRD):
             self.probe("a peer is frozen")
@@ -298,7 +294,7 @@ class Tour:
             self.probe("a peer is silent")
         self.wait_until_connected()
 
-    def stopped_peers(self) -> None:
+    def stopped_peers(self):
         self.kill(THIRD)
         self.probe("a peer is down")
         for call in (
@@ -317,7 +313,7 @@ class Tour:
         self.probe("both peers are down")
         self.record("both peers are down", [Call("PUT", "/both?q=1")])
 
-    def returning_peer(self) -> None:
+    def returning_peer(self):
         """The third node starts alone, and creates a database that the first has created too."""
         self.kill(FIRST)
         self.sandbox.start(THIRD)
@@ -335,7 +331,7 @@ class Tour:
         with self.frozen(THIRD):  # this comes late, because only the simulator completes it
             self.record("a peer is frozen", [Call("PUT", "/frozen")])
 
-    def lost_volume(self) -> None:
+    def lost_volume(self):
         """The peers are stopped, because the time until they reconnect varies on real nodes."""
         for pod in self.sandbox.pods:
             self.kill(pod)
@@ -348,7 +344,7 @@ class Tour:
 
     # -- changes of the cluster
 
-    def create(self, database: str) -> str:
+    def create(self, database):
         """Creates a database with each kind of document, and returns the path of its file."""
         self.ask("PUT", f"/{database}?q=1")
         names = ("kept", "deleted", "purged", "_local/mine")
@@ -361,12 +357,12 @@ class Tour:
             self.ask("POST", f"{OWN}/{file}/_bulk_docs", {"docs": leaves, "new_edits": False}, pod)
         return file
 
-    def file_of(self, database: str) -> str:
+    def file_of(self, database):
         suffix = bytes(self.ask("GET", f"{OWN}/_dbs/{database}")["shard_suffix"]).decode()
         return quote(f"shards/00000000-ffffffff/{database}{suffix}", safe="")
 
     @contextmanager
-    def in_maintenance(self, *pods: str) -> Iterator[None]:
+    def in_maintenance(self, *pods):
         path = f"{OWN}/_config/couchdb/maintenance_mode"
         for pod in pods:
             self.ask("PUT", path, "true", pod)
@@ -375,7 +371,7 @@ class Tour:
             self.ask("PUT", path, "false", pod)
 
     @contextmanager
-    def frozen(self, pod: str) -> Iterator[None]:
+    def frozen(self, pod):
         node = self.sandbox.nodes[pod]
         node.freeze() if isinstance(node, Node) else node.send_signal(signal.SIGSTOP)
         try:
@@ -383,12 +379,12 @@ class Tour:
         finally:
             node.thaw() if isinstance(node, Node) else node.send_signal(signal.SIGCONT)
 
-    def kill(self, pod: str) -> None:
+    def kill(self, pod):
         self.sandbox.stop(pod, kill=True)
         time.sleep(1)  # until the peers have noticed
 
-    def wait_until_connected(self) -> None:
-        def is_connected(pod: str) -> bool:
+    def wait_until_connected(self):
+        def is_connected(pod):
             self.send(Call("GET", "/orders"), pod)  # this makes a node connect to its peers
             return len(self.ask("GET", "/_membership", pod=pod)["all_nodes"]) == 3
 
@@ -396,9 +392,7 @@ class Tour:
 
     # -- requests
 
-    def probe(
-        self, state: str, database: str = "orders", pod: str = FIRST, *, with_writes: bool = True
-    ) -> None:
+    def probe(self, state, database="orders", pod=FIRST, *, with_writes=True):
         """Records the responses of a node to all requests about a database."""
         file, peer = self.files[database], quote(self.sandbox.nodes[THIRD].name)
         self.record(state, reads_of_the_node(database, file), pod)
@@ -408,7 +402,7 @@ class Tour:
         if with_writes:
             self.record(state, writes(database, file, peer), pod)
 
-    def record(self, state: str, calls: Sequence[Call], pod: str = FIRST) -> None:
+    def record(self, state, calls, pod=FIRST):
         """Sends requests at the same time, so that those without a response wait together."""
         with ThreadPoolExecutor(len(calls)) as pool:
             responses = pool.map(lambda call: self.send(call, pod), calls)
@@ -418,12 +412,12 @@ class Tour:
             case = Case(state, VARYING.sub("", " ".join(words).strip()))
             self.replies[case] = Reply(status, VARYING.sub("", content))
 
-    def ask(self, method: str, path: str, body: object = None, pod: str = FIRST) -> Any:
+    def ask(self, method, path, body=None, pod=FIRST):
         status, content = self.send(Call(method, path, body), pod, seconds=60)
         assert status != NO_RESPONSE, f"{method} {path}"
         return content
 
-    def send(self, call: Call, pod: str, seconds: float = PATIENCE) -> tuple[int, Any]:
+    def send(self, call, pod, seconds=PATIENCE):
         host, port = self.sandbox.address(pod)
         try:
             response = requests.request(
@@ -439,7 +433,7 @@ class Tour:
         return response.status_code, response.json()
 
 
-def test_both_kinds_of_nodes_respond_alike(make_sandbox: Make, real_home: Path) -> None:
+def test_both_kinds_of_nodes_respond_alike(make_sandbox, real_home):
     ini = {"couchdb": {"uuid": "a" * 32}, "chttpd_auth": {"iterations": "10"}}
     options = {"password": REAL_PASSWORD, "version": version_of(real_home), "ini": ini, "pace": 1.0}
     sandboxes = [make_sandbox(3, real=real_home, **options), make_sandbox(3, **options)]

@@ -4,7 +4,6 @@ The number of requests must grow only linearly, and must meet the benchmarks' go
 """
 
 import json
-from pathlib import Path
 
 import pytest
 
@@ -15,12 +14,12 @@ from tests.benchmarks.plot import draw
 
 
 @pytest.fixture(scope="module")
-def requests() -> dict[int, tuple[int, int]]:
+def requests():
     """The numbers of requests for new nodes, and for a complete cluster, by the number of nodes."""
     return {nodes: count(nodes) for nodes in (1, 3, 10, 30)}
 
 
-def test_the_number_of_requests_is_linear(requests: dict[int, tuple[int, int]]) -> None:
+def test_the_number_of_requests_is_linear(requests):
     for index in (0, 1):
         slopes = [
             (requests[more][index] - requests[fewer][index]) / (more - fewer)
@@ -30,7 +29,7 @@ def test_the_number_of_requests_is_linear(requests: dict[int, tuple[int, int]]) 
     assert draw(requests).count("<circle") == 8
 
 
-def test_the_number_of_requests_meets_its_goals(requests: dict[int, tuple[int, int]]) -> None:
+def test_the_number_of_requests_meets_its_goals(requests):
     for nodes, (fresh, complete) in requests.items():
         assert fresh <= 42 * nodes + 12, nodes
         assert complete <= 12 * nodes + 8, nodes
@@ -40,8 +39,8 @@ def test_the_number_of_requests_meets_its_goals(requests: dict[int, tuple[int, i
     "part", ["start-up", "finish", "peers", "reaction", "requests", "scale", "adopt"]
 )
 def test_each_benchmark_prints_its_rows_and_writes_them_as_json(
-    part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+    part, tmp_path, monkeypatch, capsys
+):
     monkeypatch.delenv("COUCHDB_HOME", raising=False)
     monkeypatch.setattr(measure, "UNCOUNTED", 0)
     monkeypatch.setattr(clusters, "SETTLED", 0.3)
@@ -57,7 +56,7 @@ def test_each_benchmark_prints_its_rows_and_writes_them_as_json(
         assert all(value >= 0 for value in row["runs"])
 
 
-def test_an_unknown_part_is_rejected_by_name(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_part_is_rejected_by_name(capsys):
     with pytest.raises(SystemExit):
         main(["--only", "nonsense"])
     assert "nonsense" in capsys.readouterr().err

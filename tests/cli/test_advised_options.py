@@ -6,8 +6,6 @@ show the message. The messages are read from the source code, so the rare ones a
 
 import ast
 import re
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from typer.core import TyperGroup
@@ -85,7 +83,7 @@ COMMANDS_BY_ROLE = {
 }
 
 
-def texts_in(node: ast.AST) -> Iterator[str]:
+def texts_in(node):
     """Yields all strings but docstrings. An f-string is one text, with {} for its values."""
     match node:
         case ast.Expr(value=ast.Constant()):
@@ -102,7 +100,7 @@ def texts_in(node: ast.AST) -> Iterator[str]:
                 yield from texts_in(child)
 
 
-def messages_in(path: Path) -> Iterator[tuple[str, str]]:
+def messages_in(path):
     """Yields each text of a module with its place, such as ``cli/app.py:check``."""
     source = path.read_text()
     for node in ast.parse(source).body if OPTION.search(source) else ():
@@ -111,7 +109,7 @@ def messages_in(path: Path) -> Iterator[tuple[str, str]]:
         yield from ((place, text) for text in texts_in(node))
 
 
-def commands_that_show(place: str, text: str) -> set[str]:
+def commands_that_show(place, text):
     for words, option in ONLY_IF_GIVEN.items():
         if words in text:
             return {command for command in OPTIONS if option in OPTIONS[command]}
@@ -126,7 +124,7 @@ def commands_that_show(place: str, text: str) -> set[str]:
     return set(COMMANDS_BY_PLACE[max(filter(place.startswith, COMMANDS_BY_PLACE), key=len)].split())
 
 
-def missing_options(text: str, shown_by: set[str]) -> set[str]:
+def missing_options(text, shown_by):
     """Returns for example "adopt --allow-one-copy". An option belongs to the last command that the
     text names before it."""
     missing = set[str]()
@@ -149,11 +147,11 @@ def missing_options(text: str, shown_by: set[str]) -> set[str]:
         ("Use --wait, or run `couchdiscover check`.", {"run --wait"}),
     ],
 )
-def test_an_option_belongs_to_the_recommended_command(text: str, missing: set[str]) -> None:
+def test_an_option_belongs_to_the_recommended_command(text, missing):
     assert missing_options(text, {"run", "check"}) == missing
 
 
-def test_every_option_in_a_message_exists() -> None:
+def test_every_option_in_a_message_exists():
     paths = set(PACKAGE.rglob("*.py")) - {PACKAGE / name for name in WITHOUT_MESSAGES}
     messages = [found for path in paths for found in messages_in(path) if OPTION.search(found[1])]
     assert len(messages) > 50, "the search must find the messages"

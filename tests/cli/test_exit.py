@@ -7,9 +7,7 @@ complete by itself.
 import io
 import os
 import pty
-from collections.abc import Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from typing import TextIO
 
 import pytest
@@ -18,7 +16,7 @@ from couchdiscover.cli.exit import Streams, find_streams
 
 
 @pytest.fixture
-def files(tmp_path: Path) -> Iterator[dict[str, TextIO]]:
+def files(tmp_path):
     """Open files of each kind, by name."""
     with ExitStack() as stack:
         opened: dict[str, TextIO] = {"memory": io.StringIO()}
@@ -47,7 +45,5 @@ def files(tmp_path: Path) -> Iterator[dict[str, TextIO]]:
         pytest.param("pipe", "other pipe", Streams.MERGED, id="in a container"),
     ],
 )
-def test_how_the_streams_reach_their_reader(
-    files: dict[str, TextIO], result: str, log: str, streams: Streams
-) -> None:
+def test_how_the_streams_reach_their_reader(files, result, log, streams):
     assert find_streams(files[result], files[log]) is streams

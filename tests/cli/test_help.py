@@ -12,7 +12,7 @@ from tests.support.running.runs import fork_server
 COMMANDS = ["", *program().commands]
 
 
-def help_of(words: str) -> str:
+def help_of(words):
     ended = fork_server()(*words.split(), environment={"COLUMNS": "80"})
     ended.expect(0)
     return ended.out
@@ -26,7 +26,7 @@ def test_the_short_help_fits_one_screen(command: str) -> None:
     assert f"{command} --help` for all options" in text
 
 
-def test_the_short_help_has_the_usual_options_of_its_command() -> None:
+def test_the_short_help_has_the_usual_options_of_its_command():
     text = help_of("drain -h")
     assert all(option in text for option in ("--statefulset", "--replicas", "--dry-run"))
     assert not any(option in text for option in ("--allow-one-copy", "--kubeconfig"))
@@ -42,7 +42,7 @@ def test_no_default_is_in_two_brackets(command: str) -> None:
     assert "[default:(" not in "".join(help_of(f"{command} --help").replace("│", "").split())
 
 
-def test_the_naming_rule_is_stated_once_with_its_exceptions() -> None:
+def test_the_naming_rule_is_stated_once_with_its_exceptions():
     text = " ".join(help_of("run --help").split())
     assert "env var" not in text
     assert text.count("Variables:") == 1

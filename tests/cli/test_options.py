@@ -7,7 +7,6 @@ another program. ``test_process.py`` has more invalid options.
 import os
 import re
 from collections.abc import Callable
-from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -23,20 +22,19 @@ from couchdiscover.settings import Scheme, Settings
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.running.runs import fork_server, run
-from tests.support.setups.nodes import Make
 
 Parse = Callable[..., Settings]
 
 
 @pytest.fixture
-def parse(monkeypatch: pytest.MonkeyPatch) -> Parse:
+def parse(monkeypatch):
     """Returns the settings for a command line, without running the command."""
     found = list[Settings]()
     monkeypatch.setattr(
         command, "run_command", lambda _name, _work, settings, **_: found.append(settings)
     )
 
-    def parse_words(*words: str, **variables: str) -> Settings:
+    def parse_words(*words, **variables):
         with patch.dict(os.environ, variables, clear=True):
             assert exit_code(words, Runtime()) == 0
         return replace(found.pop(), environment={})
@@ -54,7 +52,7 @@ def parse(monkeypatch: pytest.MonkeyPatch) -> Parse:
         ).items(),
     ],
 )
-def test_a_duration_is_converted_to_seconds_or_rejected(text: str, seconds: float | None) -> None:
+def test_a_duration_is_converted_to_seconds_or_rejected(text, seconds):
     if seconds is not None:
         assert parsers.duration(text) == seconds
     else:
@@ -62,14 +60,14 @@ def test_a_duration_is_converted_to_seconds_or_rejected(text: str, seconds: floa
             parsers.duration(text)
 
 
-def test_missing_and_empty_options_use_the_defaults(parse: Parse) -> None:
+def test_missing_and_empty_options_use_the_defaults(parse):
     """So does COUCHDISCOVER_PORT if Kubernetes has set it for a Service called couchdiscover."""
     empty = {f"COUCHDISCOVER_{name}": "" for name in ("STATEFULSET", "TIMEOUT", "CA_FILE", "SCOPE")}
     assert parse("run", "--size=", **empty, COUCHDISCOVER_PORT="tcp://10.96.0.7:80") == Settings()
     assert "secret" not in repr(Settings(environment={"A": "secret"}))
 
 
-def test_values_get_their_types(parse: Parse) -> None:
+def test_values_get_their_types(parse):
     settings = parse(
         "--scheme=HTTPS",
         "--timeout=0",
@@ -104,13 +102,13 @@ def test_values_get_their_types(parse: Parse) -> None:
         "drain --replicas=0",
     ],
 )
-def test_the_message_names_the_invalid_option(make_sandbox: Make, words: str) -> None:
+def test_the_message_names_the_invalid_option(make_sandbox, words):
     ended = run(make_sandbox(0), *words.split())
     assert ended.code == 2
     assert re.findall("--[a-z-]+", words)[0] in ended.json["message"]
 
 
-def test_the_ca_file_is_used_unless_verification_is_skipped(parse: Parse, tmp_path: Path) -> None:
+def test_the_ca_file_is_used_unless_verification_is_skipped(parse, tmp_path):
     path = str(tmp_path / "ca.pem")
     trustme.CA().cert_pem.write_to_path(path)
     assert parse("--ca-file", path).verify == path
@@ -118,15 +116,13 @@ def test_the_ca_file_is_used_unless_verification_is_skipped(parse: Parse, tmp_pa
 
 
 @pytest.mark.parametrize(("level", "has_info"), [("trace", True), ("warning", False)])
-def test_log_level_may_be_meant_for_another_program(
-    make_sandbox: Make, level: str, has_info: bool
-) -> None:
+def test_log_level_may_be_meant_for_another_program(make_sandbox, level, has_info):
     ended = run(make_sandbox(1), COUCHDISCOVER_LOG_LEVEL="", LOG_LEVEL=level)
     ended.expect(0)
     assert (" INFO " in ended.err) == has_info
 
 
-def test_the_usual_options_come_first_in_the_help() -> None:
+def test_the_usual_options_come_first_in_the_help():
     text = fork_server()("run", "--help", environment={"COLUMNS": "200"}).out
     panels = re.split(r"\n[╭+]", text)[1:]
     assert len(panels) == 8
@@ -152,11 +148,11 @@ def test_the_usual_options_come_first_in_the_help() -> None:
         ("run --statefulset -o json", False),  # -o is the name of the StatefulSet
     ],
 )
-def test_the_output_format_in_an_invalid_command_line(words: str, as_json: bool) -> None:
+def test_the_output_format_in_an_invalid_command_line(words, as_json):
     assert (read_outputs(words.split()).result_format is Format.JSON) == as_json
 
 
-def test_status_is_another_name_for_check(make_sandbox: Make) -> None:
+def test_status_is_another_name_for_check(make_sandbox):
     sandbox = make_sandbox(2)
     status, check = (run(sandbox, name, "--for=serving").expect(3) for name in ("status", "check"))
     assert status.json | {"elapsed_seconds": 0} == check.json | {"elapsed_seconds": 0}
@@ -166,7 +162,7 @@ def test_status_is_another_name_for_check(make_sandbox: Make) -> None:
 @pytest.mark.parametrize(
     "kind", ["sts", "statefulset", "StatefulSets", "statefulset.apps", "STS.v1.apps"]
 )
-def test_a_statefulset_can_be_named_as_with_kubectl(parse: Parse, kind: str) -> None:
+def test_a_statefulset_can_be_named_as_with_kubectl(parse, kind):
     assert parse("check", "-s", f"{kind}/couchdb").statefulset == "couchdb"
 
 
@@ -182,14 +178,14 @@ def test_a_statefulset_can_be_named_as_with_kubectl(parse: Parse, kind: str) -> 
         ("demo lost-volume -n hunter2", "`couchdiscover demo --scenario lost-volume`"),
     ],
 )
-def test_a_wrong_command_line_gets_the_right_one(words: str, advice: str) -> None:
+def test_a_wrong_command_line_gets_the_right_one(words, advice):
     ended = fork_server()(*words.split(), environment={}).expect(2)
     assert advice in ended.err
     assert "hunter2" not in ended.out + ended.err
 
 
 @pytest.mark.runs("docs/reference/options.md", "couchdiscover check")
-def test_the_example_of_the_page_finds_its_statefulset(make_sandbox: Make) -> None:
+def test_the_example_of_the_page_finds_its_statefulset(make_sandbox):
     _, *words = block_of(ROOT / "docs/reference/options.md", "couchdiscover check").split()
     sandbox = make_sandbox(3, namespace="db")
     run(sandbox).expect(0)

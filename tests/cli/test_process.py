@@ -17,12 +17,8 @@ from pathlib import Path
 import pytest
 
 from couchdiscover import __version__
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
 from tests.support.running.processes import MAX_SECONDS
 from tests.support.running.runs import fork_server, form_cluster, run, start
-from tests.support.setups.nodes import Make
-from tests.support.setups.sandbox import Sandbox
 
 COMMAND = [sys.executable, "-m", "couchdiscover"]
 
@@ -59,7 +55,7 @@ INVALID = {
 
 
 @pytest.mark.parametrize("words", INVALID)
-def test_an_invalid_option_exits_with_2_before_any_request(make_sandbox: Make, words: str) -> None:
+def test_an_invalid_option_exits_with_2_before_any_request(make_sandbox, words):
     """Invalid options are reported in the same JSON format as other errors."""
     options = [word for word in words.split() if "=" not in word]
     variables = dict(word.split("=") for word in words.split() if "=" in word)
@@ -70,9 +66,7 @@ def test_an_invalid_option_exits_with_2_before_any_request(make_sandbox: Make, w
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", "null", "clusters: 5", "\x00"])
-def test_a_malformed_kubeconfig_exits_with_2_and_names_the_file(
-    tmp_path: Path, content: str
-) -> None:
+def test_a_malformed_kubeconfig_exits_with_2_and_names_the_file(tmp_path, content):
     path = tmp_path / "kubeconfig"
     path.write_text(content)
     ended = fork_server()("-s", "couchdb", environment={"KUBECONFIG": str(path)})
@@ -80,7 +74,7 @@ def test_a_malformed_kubeconfig_exits_with_2_and_names_the_file(
     assert str(path) in ended.json["message"]
 
 
-def test_help_and_version_are_printed_without_any_configuration() -> None:
+def test_help_and_version_are_printed_without_any_configuration():
     for words in (["--help"], ["-h"], ["run", "--help"], ["check", "-h"]):
         assert fork_server()(*words, environment={}).out.lstrip().startswith("Usage: couchdiscover")
     assert fork_server()("--version", environment={}).out == f"couchdiscover {__version__}\n"
@@ -89,24 +83,24 @@ def test_help_and_version_are_printed_without_any_configuration() -> None:
 # --- the end ---
 
 
-def test_a_log_in_json(make_sandbox: Make) -> None:
+def test_a_log_in_json(make_sandbox):
     ended = run(make_sandbox(1), COUCHDISCOVER_LOG_FORMAT="json", COUCHDISCOVER_LOG_LEVEL="INFO")
     lines = [json.loads(line) for line in ended.err.splitlines()]
     assert lines[-1]["message"] == ended.json["message"] == ended.termination
 
 
-def test_the_last_line_is_the_termination_message(make_sandbox: Make) -> None:
+def test_the_last_line_is_the_termination_message(make_sandbox):
     ended = run(make_sandbox(12, running=False), "--timeout", "1s")
     assert ended.code == 4
     assert ended.termination == ended.last_line == ended.json["message"]
     assert len(ended.last_line) <= 300
 
 
-def block(sandbox: Sandbox, path: str) -> threading.Event:
+def block(sandbox, path):
     """Makes GET requests for paths with this prefix hang. The event is set at the first one."""
     arrived = threading.Event()
 
-    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(_pod, request, proceed):
         if request.method == "GET" and request.path.startswith(path):
             arrived.set()
             time.sleep(MAX_SECONDS)
@@ -117,9 +111,7 @@ def block(sandbox: Sandbox, path: str) -> threading.Event:
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)])
-def test_a_signal_ends_a_run_while_a_node_does_not_answer(
-    make_sandbox: Make, number: signal.Signals, code: int
-) -> None:
+def test_a_signal_ends_a_run_while_a_node_does_not_answer(make_sandbox, number, code):
     sandbox = form_cluster(make_sandbox(2))
     arrived = block(sandbox, "/_up")
     process = start(sandbox, "check")
@@ -129,7 +121,7 @@ def test_a_signal_ends_a_run_while_a_node_does_not_answer(
     ended.expect(code, result="interrupted")
 
 
-def pid_namespace() -> list[str]:
+def pid_namespace():
     """Returns the words that start a command with PID 1. Skips the test if that is not possible."""
     namespace = ["unshare", "--fork", "--pid", "--mount-proc"]
     if not shutil.which("unshare") or subprocess.run([*namespace, "true"], check=False).returncode:
@@ -141,9 +133,7 @@ def pid_namespace() -> list[str]:
 @pytest.mark.parametrize(
     ("script", "code"), [('exec "$@"', 2), ('"$@" && true', 0)], ids=["the container", "beside it"]
 )
-def test_only_an_ordinary_container_itself_is_refused(
-    make_sandbox: Make, script: str, code: int
-) -> None:
+def test_only_an_ordinary_container_itself_is_refused(make_sandbox, script, code):
     """In the same pod, a hook and ``kubectl exec`` do not have PID 1."""
     sandbox = make_sandbox(1)
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
@@ -157,7 +147,7 @@ def test_only_an_ordinary_container_itself_is_refused(
     assert ended.returncode == code
 
 
-def test_as_the_first_process_of_a_container(make_sandbox: Make) -> None:
+def test_as_the_first_process_of_a_container(make_sandbox):
     """Signals have no default handler for PID 1."""
     namespace = pid_namespace()
     sandbox = make_sandbox(1)
@@ -173,7 +163,7 @@ FULL = [">/dev/full 2>&1"] if Path("/dev/full").exists() else []
 
 
 @pytest.mark.parametrize("streams", ["| true", "<&- >&- 2>&-", *FULL])
-def test_closed_streams_do_not_change_the_exit_code(make_sandbox: Make, streams: str) -> None:
+def test_closed_streams_do_not_change_the_exit_code(make_sandbox, streams):
     environment = {**os.environ, **form_cluster(make_sandbox(1)).environment()}
     for words, code in (["check", "-o", "json"], 0), (["--no-such"], 2), (["--help"], 0):
         script = f'set -o pipefail; "$@" {streams}'

@@ -6,21 +6,20 @@ must end the process at once, even if the cleanup hangs.
 
 import signal
 import threading
-from collections.abc import Iterator
 
 import pytest
 
 from couchdiscover.cli import process
 from couchdiscover.commands.move import observe
-from couchdiscover_sandbox.http import Request, Wire
+from couchdiscover_sandbox.http import Wire
 from tests.support.running.processes import MAX_SECONDS
 from tests.support.running.runs import form_cluster, run, start
-from tests.support.setups.nodes import Make, intercept
+from tests.support.setups.nodes import intercept
 from tests.support.setups.scaling import with_data
 
 
 @pytest.fixture
-def signal_handlers() -> Iterator[None]:
+def signal_handlers():
     """Gives this process the handlers of the command."""
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     process.catch_signals()
@@ -33,9 +32,7 @@ def signal_handlers() -> Iterator[None]:
 @pytest.mark.slow
 @pytest.mark.usefixtures("signal_handlers")
 @pytest.mark.parametrize("clean_up_fails", [False, True])
-def test_ctrl_c_stops_a_scale_down(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, clean_up_fails: bool
-) -> None:
+def test_ctrl_c_stops_a_scale_down(make_sandbox, monkeypatch, clean_up_fails):
     """The signal arrives during a move, while shard maps list placeholders (made-up nodes).
 
     A ``finally`` block removes them.
@@ -43,7 +40,7 @@ def test_ctrl_c_stops_a_scale_down(
     monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     sandbox, failures = with_data(make_sandbox, 4), [Wire(reset=True)] * clean_up_fails
 
-    def answer(_pod: str, request: Request) -> Wire | None:
+    def answer(_pod, request):
         if process.interruption():
             return failures.pop() if failures and "_dbs/_all_docs" in request.path else None
         if request.path.endswith("/_sync_shards"):
@@ -61,11 +58,11 @@ def test_ctrl_c_stops_a_scale_down(
     assert run(sandbox, "scale", "--replicas=3").code == 0
 
 
-def test_a_second_signal_ends_a_clean_up_that_hangs(make_sandbox: Make) -> None:
+def test_a_second_signal_ends_a_clean_up_that_hangs(make_sandbox):
     sandbox, has_ended = form_cluster(make_sandbox(3)), threading.Event()
     signals = [signal.SIGTERM, signal.SIGINT]
 
-    def answer(_pod: str, request: Request) -> None:
+    def answer(_pod, request):
         if request.path.endswith("/_system") and signals:  # to take the lease, and to release it
             running.send_signal(signals.pop())
             if not signals:

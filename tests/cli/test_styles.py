@@ -10,10 +10,8 @@ import sys
 
 import pytest
 
-from tests.support.running.processes import Result
 from tests.support.running.runs import CONTEXT_LINE, form_cluster, on_terminal, run
 from tests.support.setups.nodes import Make, create_documents
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
 from tools.pages import terminal_picture
 
@@ -23,12 +21,12 @@ VERSION = re.compile(r"3\.\d+\.\d+")
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:]+Z ")
 
 
-def as_hook(sandbox: Sandbox, *words: str) -> Result:
+def as_hook(sandbox, *words):
     sandbox.edit_statefulset("metadata", labels={"release": "db"})
     return run(sandbox, "scale", *words, pod=None, COUCHDISCOVER_RELEASE="db", **USUAL)
 
 
-def test_run_says_forming_only_when_it_forms(make_sandbox: Make) -> None:
+def test_run_says_forming_only_when_it_forms(make_sandbox):
     sandbox = make_sandbox(3)
     assert "Forming" not in run(sandbox, "--timeout=0").err
     first = run(sandbox).err
@@ -52,14 +50,14 @@ def test_an_idle_command_is_one_table_and_one_line(make_sandbox: Make, command: 
 
 
 @pytest.mark.slow
-def test_a_narrow_terminal_breaks_no_word(make_sandbox: Make) -> None:
+def test_a_narrow_terminal_breaks_no_word(make_sandbox):
     sandbox = make_sandbox(2, running=False)
     lines = [COLOUR.sub("", line) for line in on_terminal(sandbox, "plan", columns=40)]
     assert all(len(line) <= 40 or len(line.split()) == 1 for line in lines)
     assert run(sandbox, "plan").json["message"] in " ".join(" ".join(lines).split())
 
 
-def test_a_terminal_shows_work_but_no_line_for_a_node(make_sandbox: Make) -> None:
+def test_a_terminal_shows_work_but_no_line_for_a_node(make_sandbox):
     text = "\n".join(on_terminal(make_sandbox(2)))
     assert text.startswith("Checking StatefulSet default/couchdb (2 nodes).\n")
     assert "\nAdded couchdb-1 to the cluster" in text
@@ -68,7 +66,7 @@ def test_a_terminal_shows_work_but_no_line_for_a_node(make_sandbox: Make) -> Non
     assert TIME.search(text) is None
 
 
-def test_the_log_of_a_pod_keeps_its_times_and_nodes(make_sandbox: Make) -> None:
+def test_the_log_of_a_pod_keeps_its_times_and_nodes(make_sandbox):
     """COUCHDISCOVER_RELEASE alone does not indicate a hook: the chart's CronJob sets it too."""
     ended = run(form_cluster(make_sandbox(3)), pod=None, COUCHDISCOVER_RELEASE="db", **USUAL)
     assert all(map(TIME.match, ended.err.splitlines()))
@@ -76,7 +74,7 @@ def test_the_log_of_a_pod_keeps_its_times_and_nodes(make_sandbox: Make) -> None:
     assert ended.last_line == ended.termination
 
 
-def test_the_first_line_names_the_context_of_a_kubeconfig(make_sandbox: Make) -> None:
+def test_the_first_line_names_the_context_of_a_kubeconfig(make_sandbox):
     """Even in the terminal's style, in which an idle command drops its introductions."""
     sandbox = form_cluster(make_sandbox(1))
     assert run(sandbox, "check").err.splitlines()[0].endswith(CONTEXT_LINE)
@@ -84,14 +82,14 @@ def test_the_first_line_names_the_context_of_a_kubeconfig(make_sandbox: Make) ->
     assert brief.err.splitlines() == [CONTEXT_LINE]
 
 
-def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox: Make) -> None:
+def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox):
     log = run(make_sandbox(3), pod=None, **USUAL).err
     assert log.index("Found 3 pods") < log.index("couchdb-0 at ") < log.index("All 3 nodes answer")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", ["INFO", "WARNING", "ERROR"])
-def test_the_log_of_a_job_says_everything_once(make_sandbox: Make, level: str) -> None:
+def test_the_log_of_a_job_says_everything_once(make_sandbox, level):
     """As in a container, stdout and stderr are separate pipes. ``--size=2`` causes a warning."""
     command = [sys.executable, "-m", "couchdiscover", "--size=2", f"--log-level={level}"]
     sandbox = make_sandbox(3)
@@ -102,26 +100,26 @@ def test_the_log_of_a_job_says_everything_once(make_sandbox: Make, level: str) -
         assert (ended.stdout + ended.stderr).count(text) == 1, text
 
 
-def test_a_result_that_is_read_without_the_log_is_complete(make_sandbox: Make) -> None:
+def test_a_result_that_is_read_without_the_log_is_complete(make_sandbox):
     result = run(make_sandbox(3), "--size=2", pod=None, **USUAL).out
     for text in ("Added couchdb-1", "ignores the other pods", "The cluster is ready."):
         assert text in result
 
 
 @pytest.mark.slow
-def test_the_log_says_that_it_leaves_out_steps(make_sandbox: Make) -> None:
+def test_the_log_says_that_it_leaves_out_steps(make_sandbox):
     log = run(make_sandbox(13), pod=None, **USUAL).err
     assert log.count("The log leaves out further steps like this: add couchdb-") == 1
 
 
-def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox: Make) -> None:
+def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox):
     ended = as_hook(with_data(make_sandbox, 3), "--phase=before", "--replicas=2")
     assert ended.last_line.startswith("Cannot move")
     assert (ended.out, len(ended.err.splitlines())) == ("", 2), "the context, and the reason"
 
 
 @pytest.mark.slow
-def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
+def test_the_log_of_a_hook_shows_a_move(make_sandbox):
     ended = as_hook(with_data(make_sandbox, 4), "--phase=before", "--replicas=3")
     ended.expect(0, out="", last_line=ended.termination)
     assert all(map(TIME.match, ended.err.splitlines()))
@@ -131,7 +129,7 @@ def test_the_log_of_a_hook_shows_a_move(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_the_readmes_picture_shows_what_check_prints(make_sandbox: Make) -> None:
+def test_the_readmes_picture_shows_what_check_prints(make_sandbox):
     shown = terminal_picture.words_in(terminal_picture.PICTURE.read_text())
     printed = terminal_picture.words_in(
         terminal_picture.draw(terminal_picture.record(make_sandbox(3)))
@@ -143,7 +141,7 @@ def test_the_readmes_picture_shows_what_check_prints(make_sandbox: Make) -> None
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(7, id="more pods than the last line names")])
-def test_a_wrong_password_is_said_once(make_sandbox: Make, size: int) -> None:
+def test_a_wrong_password_is_said_once(make_sandbox, size):
     lines = on_terminal(make_sandbox(size), "check", password="of-another-cluster")
     text = " ".join(" ".join(lines).split())
     assert (text.count("Name or password is incorrect"), text.count("Details:")) == (1, 1)
@@ -152,7 +150,7 @@ def test_a_wrong_password_is_said_once(make_sandbox: Make, size: int) -> None:
 
 
 @pytest.mark.parametrize("option", ["--for=healthy", "--for=serving"])
-def test_pods_with_the_same_cause_share_a_line(make_sandbox: Make, option: str) -> None:
+def test_pods_with_the_same_cause_share_a_line(make_sandbox, option):
     sandbox = form_cluster(make_sandbox(5))
     for pod in sandbox.pods[1:]:
         sandbox.stop(pod)
@@ -161,14 +159,14 @@ def test_pods_with_the_same_cause_share_a_line(make_sandbox: Make, option: str) 
     assert text.count("connection refused") == 1
 
 
-def test_a_cause_that_a_warning_gives_gets_no_line_of_its_own(make_sandbox: Make) -> None:
+def test_a_cause_that_a_warning_gives_gets_no_line_of_its_own(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-2")
     text = " ".join(" ".join(on_terminal(sandbox, "check", "--for=serving")).split())
     assert text.count("connection refused") == 1
 
 
-def test_an_unreachable_node_is_coloured_only_on_a_terminal(make_sandbox: Make) -> None:
+def test_an_unreachable_node_is_coloured_only_on_a_terminal(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-2")
     assert [bool(COLOUR.search(row)) for row in on_terminal(sandbox, "check")[1:4]] == [0, 0, 1]
@@ -180,12 +178,12 @@ def test_an_unreachable_node_is_coloured_only_on_a_terminal(make_sandbox: Make) 
     assert (first, last) == ([True, "serving", 4, 4, 0], [False, "unreachable", 4, 0, None])
 
 
-def test_a_typo_gets_one_punctuation_mark(make_sandbox: Make) -> None:
+def test_a_typo_gets_one_punctuation_mark(make_sandbox):
     assert "Did you mean 'check'? Run" in run(make_sandbox(1), "chek").out
 
 
 @pytest.mark.slow
-def test_a_terminal_shows_a_warning_once(make_sandbox: Make) -> None:
+def test_a_terminal_shows_a_warning_once(make_sandbox):
     """The first run has work to do, and logs the warning. The second one shows only its result."""
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")

@@ -23,7 +23,7 @@ PUSHED = {checkpoint_name(SOURCE, TARGET): Checkpoint(7, reached=9)}
 MISSING = Reading()
 
 
-def test_a_missing_file_is_blank() -> None:
+def test_a_missing_file_is_blank():
     assert MISSING.is_blank
     assert not Reading(SOURCE).is_blank
 
@@ -39,7 +39,7 @@ def test_a_missing_file_is_blank() -> None:
         pytest.param(Reading(TARGET, PUSHED), Reading(SOURCE, PUSHED), 0, id="the other direction"),
     ],
 )
-def test_how_far_the_target_has_everything(source: Reading, target: Reading, seq: int) -> None:
+def test_how_far_the_target_has_everything(source, target, seq):
     assert replicated_seq(source, target) == seq
 
 
@@ -51,7 +51,7 @@ def test_how_far_the_target_has_everything(source: Reading, target: Reading, seq
         pytest.param(MISSING, 0, id="it is missing"),
     ],
 )
-def test_how_far_a_copy_was_pushed(copy: Reading, seq: int) -> None:
+def test_how_far_a_copy_was_pushed(copy, seq):
     assert pushed_seq(copy) == seq
 
 
@@ -68,9 +68,7 @@ def test_how_far_a_copy_was_pushed(copy: Reading, seq: int) -> None:
         ),
     ],
 )
-def test_whether_a_copy_is_older_than_its_peer_remembers(
-    peer: Reading, copy: FileInfo, is_older: bool
-) -> None:
+def test_whether_a_copy_is_older_than_its_peer_remembers(peer, copy, is_older):
     assert knows_later_state(peer, copy) is is_older
 
 
@@ -107,5 +105,5 @@ UNPURGED = replace(TARGET, purge_seq=0, documents=6)
         ),
     ],
 )
-def test_whether_a_copy_seems_to_lack_purges(peer: Reading, copy: FileInfo, seems_so: bool) -> None:
+def test_whether_a_copy_seems_to_lack_purges(peer, copy, seems_so):
     assert seems_to_lack_purges(peer, copy) is seems_so

@@ -3,7 +3,7 @@
 from couchdiscover.couch.catalog import Catalog
 
 
-def test_each_database_keeps_its_number() -> None:
+def test_each_database_keeps_its_number():
     catalog = Catalog()
     databases = [(f"db-{index % 3000}", f".{index}") for index in range(5000)]
     assert [catalog.register(*database) for database in databases] == [*range(5000)]

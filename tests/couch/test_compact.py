@@ -31,7 +31,7 @@ MAPS = st.builds(
 
 
 @given(st.sets(FILES), st.sets(FILES))
-def test_a_file_set_behaves_like_a_builtin_set(one: set[ShardFile], other: set[ShardFile]) -> None:
+def test_a_file_set_behaves_like_a_builtin_set(one, other):
     first, second = FileSet(one), FileSet.of_paths(file.path for file in other)
     assert sorted(first & second) == sorted(one & other)
     assert sorted(first | second) == sorted(one | other)
@@ -43,7 +43,7 @@ def test_a_file_set_behaves_like_a_builtin_set(one: set[ShardFile], other: set[S
 
 
 @given(st.sets(COPIES), st.sets(COPIES))
-def test_a_copy_set_behaves_like_a_builtin_set(one: set[Copy], other: set[Copy]) -> None:
+def test_a_copy_set_behaves_like_a_builtin_set(one, other):
     first, second = CopySet(one), CopySet(other)
     assert sorted(first | second) == sorted(one | other)
     assert sorted(first - second) == sorted(one - other)
@@ -51,7 +51,7 @@ def test_a_copy_set_behaves_like_a_builtin_set(one: set[Copy], other: set[Copy])
 
 
 @given(st.lists(st.lists(MAPS, max_size=4), max_size=3))
-def test_the_latest_shard_maps(nodes: list[list[ShardMap]]) -> None:
+def test_the_latest_shard_maps(nodes):
     """Also if a database was created again with another suffix."""
     plain = [{shard_map.database: shard_map for shard_map in maps} for maps in nodes]
     expected = dict[str, ShardMap]()
@@ -74,7 +74,7 @@ def test_the_latest_shard_maps(nodes: list[list[ShardMap]]) -> None:
     }
 
 
-def test_a_list_can_be_cut_anywhere() -> None:
+def test_a_list_can_be_cut_anywhere():
     text = r'["_dbs", "a,\"]\/b", "ä"]'.encode()
     for cut in range(len(text)):
         assert [*names_in([text[:cut], text[cut:]])] == ["_dbs", 'a,"]/b', "ä"]

@@ -27,10 +27,8 @@ from couchdiscover.kube.topology import Pod
 from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.observe.logins import LOCKOUT_SECONDS, Logins
-from couchdiscover_sandbox.http import Loop, Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.network import IPV6, SIX
-from tests.support.setups.nodes import Make
-from tests.support.stubs.api import Answer, Api
 
 ADMIN = Credentials("ädmin", "pässwörd€ and:colon", "the test")
 HOST = "couchdb-0.couchdb.db.svc.cluster.local"
@@ -38,7 +36,7 @@ HOST = "couchdb-0.couchdb.db.svc.cluster.local"
 Ask = Callable[[NodeWriter], Any]
 
 
-def client(api: Api, *answers: Answer, seconds: float = 30, deadline: float = 60) -> NodeWriter:
+def client(api, *answers, seconds=30, deadline=60):
     """A client for a server that returns these answers, and then repeats the last one."""
     api.answers = list(answers)
     access = wire.CouchAccess(ADMIN, request_timeout=seconds)
@@ -64,7 +62,7 @@ def client(api: Api, *answers: Answer, seconds: float = 30, deadline: float = 60
 @pytest.mark.parametrize(
     "ask", [lambda c: c.local_name(), lambda c: c.put_member("b@x", {})], ids=["read", "write"]
 )
-def test_answers_that_couchdb_never_sends(api: Api, answer: Answer, ask: Ask) -> None:
+def test_answers_that_couchdb_never_sends(api, answer, ask):
     with pytest.raises(NoAnswer) as caught:
         ask(client(api, answer, seconds=0.3))
     assert str(caught.value).isprintable()
@@ -89,19 +87,19 @@ BEGINNING = b'HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n["_dbs", "a"]'
         pytest.param(Wire((BEGINNING, 60.0)), id="the answer stalls"),
     ],
 )
-def test_a_list_of_files_is_complete_or_unknown(api: Api, answer: Answer) -> None:
+def test_a_list_of_files_is_complete_or_unknown(api, answer):
     with pytest.raises(NoAnswer):
         client(api, answer, seconds=0.3, deadline=0.5).files()
 
 
 @pytest.mark.parametrize("name", ["couchdb", "a@b\nINFO done"])
-def test_an_invalid_node_name_is_treated_as_no_answer(api: Api, name: str) -> None:
+def test_an_invalid_node_name_is_treated_as_no_answer(api, name):
     with pytest.raises(NoAnswer, match="invalid node name"):
         client(api, Response(200, {"name": name})).local_name()
 
 
 @pytest.mark.parametrize("before", [0, 190])
-def test_an_error_repeats_no_secret(api: Api, before: int) -> None:
+def test_an_error_repeats_no_secret(api, before):
     """Nor a part of a secret at the end of a shortened text."""
     value = "a-new-secret"
     reason = (
@@ -116,8 +114,8 @@ def test_an_error_repeats_no_secret(api: Api, before: int) -> None:
     assert "a-new" not in text
 
 
-def test_a_session_is_extended_by_the_cookies_in_later_answers(api: Api) -> None:
-    def answer(cookie: str) -> Response:
+def test_a_session_is_extended_by_the_cookies_in_later_answers(api):
+    def answer(cookie):
         return Response(200, {"status": "ok"}, {"set-cookie": f"AuthSession={cookie}; Path=/"})
 
     node = client(api, answer("first"), answer("second"), answer("third"))
@@ -128,7 +126,7 @@ def test_a_session_is_extended_by_the_cookies_in_later_answers(api: Api) -> None
 
 
 @pytest.mark.slow
-def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox: Make) -> None:
+def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox):
     sandbox = real_sandbox(1, ini={"chttpd_auth": {"timeout": "10"}})
     credentials = Credentials(sandbox.deployment.user, sandbox.deployment.password)
     server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
@@ -141,7 +139,7 @@ def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox: Make) ->
     assert session["info"]["authenticated"] == "cookie"
 
 
-def test_a_session_that_an_error_has_renewed_falls_back_to_the_password(api: Api) -> None:
+def test_a_session_that_an_error_has_renewed_falls_back_to_the_password(api):
     opened = Response(200, {"ok": True}, {"set-cookie": "AuthSession=first; Path=/"})
     conflict = Response(409, {"error": "conflict"}, {"set-cookie": "AuthSession=second; Path=/"})
     ended = Response(401, {"error": "unauthorized"})
@@ -152,7 +150,7 @@ def test_a_session_that_an_error_has_renewed_falls_back_to_the_password(api: Api
     assert cookies == [None, "AuthSession=first", "AuthSession=second", None]
 
 
-def test_a_session_replaces_the_password_until_it_expires(api: Api) -> None:
+def test_a_session_replaces_the_password_until_it_expires(api):
     """After an expired session, the request is sent again with user and password."""
     opened = Response(200, {"ok": True}, {"set-cookie": "AuthSession=c00kie; Path=/"})
     ended = Response(401, {"error": "unauthorized", "reason": "c00kie"})
@@ -170,7 +168,7 @@ def test_a_session_replaces_the_password_until_it_expires(api: Api) -> None:
         client(api, Response(200, {"ok": True})).open_session()
 
 
-def test_conflicts_during_the_password_check(api: Api) -> None:
+def test_conflicts_during_the_password_check(api):
     """CouchDB may even return 409 to a GET if 3.3 and a newer release run in one cluster."""
     conflict = Response(409, {"error": "conflict", "reason": "Document update conflict."})
     assert client(api, conflict, conflict, Response(200, ["_dbs", "a"])).files()
@@ -179,7 +177,7 @@ def test_conflicts_during_the_password_check(api: Api) -> None:
     assert len(api.requests) == 3 + wire.CONFLICT_TRIES
 
 
-def test_documents_are_read_in_pages(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documents_are_read_in_pages(api, monkeypatch):
     monkeypatch.setattr("couchdiscover.couch.reader.PAGE", 2)
     """The last document of a page could be deleted before the next page is read."""
     pages = [["_design/x", "a"], ["b", "c"], ["c"]]
@@ -195,9 +193,7 @@ def test_documents_are_read_in_pages(api: Api, monkeypatch: pytest.MonkeyPatch) 
 @pytest.mark.parametrize(
     ("status", "rollout", "tries"), [(401, False, 3), (403, False, 1), (401, True, 9)]
 )
-def test_failed_logins_are_too_rare_to_lock_the_account(
-    status: int, rollout: bool, tries: int
-) -> None:
+def test_failed_logins_are_too_rare_to_lock_the_account(status, rollout, tries):
     """The login is tried each second for 15 minutes. CouchDB locks an account after five refused
     logins within five minutes."""
     clock: Any = SimpleNamespace(moment=0.0, monotonic=lambda: clock.moment)
@@ -215,7 +211,7 @@ def test_failed_logins_are_too_rare_to_lock_the_account(
     assert logins.blocking_failure(moved) is None, "it is another node"
 
 
-def test_an_error_has_no_stack_trace(api: Api) -> None:
+def test_an_error_has_no_stack_trace(api):
     reason = (
         "{badmatch,{error,not_running}}, [{mem3_reshard_api,'-get_jobs/0-fun-0-',1,"
         '[{file,"src/mem3_reshard_api.erl"},{line,160}]},{lists,flatmap_1,2,[{file,"lists.erl"}]}]'
@@ -236,7 +232,7 @@ ODD_NAMES = {
 
 
 @pytest.mark.parametrize("name", ODD_NAMES.values(), ids=ODD_NAMES)
-def test_names_arrive_as_they_are(api: Api, name: str) -> None:
+def test_names_arrive_as_they_are(api, name):
     file = ShardFile("a/b+c$(d)", "00000000-7fffffff", ".1700000000")
     client(api, Response(200, {})).file_documents_at(file, {name: ["1-a"]})
     [request] = api.requests
@@ -247,7 +243,7 @@ def test_names_arrive_as_they_are(api: Api, name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_real_node_finds_documents_with_odd_names(real_sandbox: Make) -> None:
+def test_a_real_node_finds_documents_with_odd_names(real_sandbox):
     sandbox = real_sandbox(1)
     access = wire.CouchAccess(Credentials(sandbox.deployment.user, sandbox.deployment.password))
     server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
@@ -264,14 +260,14 @@ def test_a_real_node_finds_documents_with_odd_names(real_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.own_network(IPV6)
-def test_a_node_is_reachable_at_an_ipv6_address(loop: Loop) -> None:
+def test_a_node_is_reachable_at_an_ipv6_address(loop):
     server = loop.serve(lambda _: Response(200, {"name": "a@b"}), f"{SIX}1")
     at = Server("couchdb-0", HOST, Address(f"{SIX}1", server.port))
     connection = Connection(at, wire.CouchAccess(ADMIN), Deadline(60, Clock()))
     assert NodeReader(connection).local_name() == "a@b"
 
 
-def test_a_write_sends_json_with_the_host_name_and_credentials(api: Api) -> None:
+def test_a_write_sends_json_with_the_host_name_and_credentials(api):
     node = client(api, Response(200, {"ok": True}, {"SERVER": "CouchDB/3.5.2 (Erlang OTP/27)"}))
     node.put_member("b@x", {"zone": "ä"})
     request = api.requests[0]
@@ -283,7 +279,7 @@ def test_a_write_sends_json_with_the_host_name_and_credentials(api: Api) -> None
     assert node.version == "3.5.2"
 
 
-def test_a_connection_is_kept_except_after_changes(api: Api) -> None:
+def test_a_connection_is_kept_except_after_changes(api):
     """After a request for changes, CouchDB keeps the file open for as long as the connection."""
     node = client(api, Response(200, {"results": [], "last_seq": 0}))
     file = ShardFile("a", "00000000-ffffffff", ".1700000000")

@@ -5,35 +5,32 @@ verified against that name.
 """
 
 import ssl
-from pathlib import Path
 
 import pytest
 import trustme
 
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make
-from tests.support.setups.sandbox import Sandbox
 
 DOMAIN = "couchdb.default.svc.cluster.local"
 NAMES = [f"couchdb-{n}.{DOMAIN}" for n in range(3)]
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> trustme.CA:
+def authority(tmp_path):
     """A CA, whose certificate is in ``ca.pem``."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     return authority
 
 
-def encrypted(make: Make, authority: trustme.CA, names: list[str]) -> Sandbox:
+def encrypted(make, authority, names):
     """Two nodes with a certificate for these names."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(*names).configure_cert(context)
     return make(2, tls=context)
 
 
-def test_a_cluster_with_https(make_sandbox: Make, authority: trustme.CA, tmp_path: Path) -> None:
+def test_a_cluster_with_https(make_sandbox, authority, tmp_path):
     sandbox = encrypted(make_sandbox, authority, NAMES)
     trusting = {"COUCHDISCOVER_CA_FILE": str(tmp_path / "ca.pem")}
     assert run(sandbox, **trusting).code == 0
@@ -42,9 +39,7 @@ def test_a_cluster_with_https(make_sandbox: Make, authority: trustme.CA, tmp_pat
     assert run(sandbox, "check", **trusting).code == 0
 
 
-def test_a_ca_from_the_environment(
-    make_sandbox: Make, authority: trustme.CA, tmp_path: Path
-) -> None:
+def test_a_ca_from_the_environment(make_sandbox, authority, tmp_path):
     sandbox = encrypted(make_sandbox, authority, NAMES)
     right, missing = str(tmp_path / "ca.pem"), str(tmp_path / "missing.pem")
     ended = run(sandbox, SSL_CERT_FILE=missing)
@@ -55,15 +50,15 @@ def test_a_ca_from_the_environment(
     assert run(sandbox, "--ca-file", right, REQUESTS_CA_BUNDLE=missing).code == 0
 
 
-def test_plain_http_needs_no_ca(make_sandbox: Make) -> None:
+def test_plain_http_needs_no_ca(make_sandbox):
     assert run(make_sandbox(1), SSL_CERT_FILE="/missing").code == 0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("names", [NAMES, [NAMES[1]]], ids=["no ca", "another pod's"])
 def test_a_node_with_an_invalid_certificate_gets_no_request(
-    make_sandbox: Make, authority: trustme.CA, tmp_path: Path, names: list[str]
-) -> None:
+    make_sandbox, authority, tmp_path, names
+):
     """A node with an invalid certificate gets no password."""
     sandbox = encrypted(make_sandbox, authority, names)
     words = [] if names == NAMES else ["--ca-file", str(tmp_path / "ca.pem")]
@@ -75,10 +70,8 @@ def test_a_node_with_an_invalid_certificate_gets_no_request(
 
 
 @pytest.mark.slow
-def test_each_node_with_its_own_certificate(
-    real_sandbox: Make, authority: trustme.CA, tmp_path: Path
-) -> None:
-    def certificate(host: str) -> Path:
+def test_each_node_with_its_own_certificate(real_sandbox, authority, tmp_path):
+    def certificate(host):
         path = tmp_path / f"{host}.pem"
         authority.issue_cert(host).private_key_and_cert_chain_pem.write_to_path(path)
         return path

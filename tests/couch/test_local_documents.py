@@ -10,7 +10,7 @@ import pytest
 from couchdiscover.commands.move.journal import digest
 from couchdiscover.couch.local_documents import local_rows_in
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, put
+from tests.support.setups.nodes import ask, put
 from tests.support.setups.shard_files import local_document_of
 from tests.support.waiting import wait_until
 
@@ -18,7 +18,7 @@ FIRST = {"_rev": "0-7", "z": {"b": 1, "a": [2]}, "a": None}
 REORDERED = {"a": None, "z": {"a": [2], "b": 1}, "_rev": "0-7"}
 
 
-def test_the_order_of_keys_is_kept_but_does_not_count() -> None:
+def test_the_order_of_keys_is_kept_but_does_not_count():
     first = local_document_of(FIRST)
     assert (first.revision, str(first.content())) == (7, str(FIRST))
     reordered = local_document_of(REORDERED)
@@ -27,7 +27,7 @@ def test_the_order_of_keys_is_kept_but_does_not_count() -> None:
     assert digest({"d": reordered}) == digest({"d": first})
 
 
-def test_copies_share_a_document() -> None:
+def test_copies_share_a_document():
     page = msgspec.json.encode({"rows": [{"key": "_local/a", "doc": FIRST}]})
     (first,), (second,) = local_rows_in([page]), local_rows_in([page[:20], page[20:]])
     assert (first.id, first.document.content()) == ("_local/a", FIRST)
@@ -35,7 +35,7 @@ def test_copies_share_a_document() -> None:
 
 
 @pytest.mark.parametrize("rest", [{}, {"doc": None}, {"doc": []}], ids=str)
-def test_a_row_without_its_document_is_not_left_out(rest: dict[str, object]) -> None:
+def test_a_row_without_its_document_is_not_left_out(rest):
     with pytest.raises(msgspec.DecodeError):
         local_rows_in([msgspec.json.encode({"rows": [{"key": "_local/a", **rest}]})])
 
@@ -43,14 +43,14 @@ def test_a_row_without_its_document_is_not_left_out(rest: dict[str, object]) -> 
 @pytest.mark.parametrize(
     "change", [{"_rev": "0-8"}, {"a": 0}, {"z": {"b": 1, "a": [2, 2]}}], ids=str
 )
-def test_any_other_difference_counts(change: dict[str, object]) -> None:
+def test_any_other_difference_counts(change):
     first, other = local_document_of(FIRST), local_document_of(FIRST | change)
     assert first != other
     assert digest({"d": first}) != digest({"d": other})
 
 
 @pytest.mark.in_ci
-def test_a_refill_brings_all_local_documents_of_clients(newest_or_real: Make) -> None:
+def test_a_refill_brings_all_local_documents_of_clients(newest_or_real):
     """They fill several pages, and some have names like CouchDB's own checkpoints."""
     sandbox = form_cluster(newest_or_real(2))
     put(sandbox, "couchdb-0", "/app?q=1")

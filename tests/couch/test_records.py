@@ -5,7 +5,6 @@ tests/support/record_samples.py has recorded the samples, by running that commit
 
 import json
 from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
 import msgspec
@@ -16,11 +15,9 @@ from couchdiscover.couch import records
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.couchdb.volume import File, Purge, Volume
-from couchdiscover_sandbox.http import Request
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, ask, has_equal_copies, intercept, put
+from tests.support.setups.nodes import ask, has_equal_copies, intercept, put
 from tests.support.setups.orders import grown, with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.storage import PV
 from tests.support.setups.volumes import scaled_down, volume, with_storage
 
@@ -31,11 +28,11 @@ ORDERS = {f"d{number}" for number in range(12)}
 NEWER = {"version": 2, "anything": "else"}
 
 
-def sample(name: str) -> Any:
+def sample(name):
     return json.loads((SAMPLES / f"{name}.json").read_text())
 
 
-def stored_records() -> dict[type, Any]:
+def stored_records():
     """Returns one record of each type."""
     finished, moving = sample("drain-finished"), sample("drain-after-restart")
     local = finished["couchdb-0"]["files"]["_dbs"]["local"]
@@ -59,7 +56,7 @@ RECORDS = stored_records()
 
 
 @pytest.mark.parametrize("kind", RECORDS, ids=lambda kind: kind.__name__)
-def test_all_records_follow_the_rule(kind: type) -> None:
+def test_all_records_follow_the_rule(kind):
     stored = RECORDS[kind]
     fields = {key: stored[key] for key in stored.keys() - {"version", "format", "_id", "_rev"}}
     record = records.parse(stored, kind)
@@ -76,7 +73,7 @@ def test_all_records_follow_the_rule(kind: type) -> None:
 # --- newer records ---
 
 
-def test_newer_markers_stay_and_hide_no_data(make_sandbox: Make) -> None:
+def test_newer_markers_stay_and_hide_no_data(make_sandbox):
     """The peers remember an earlier volume of the pod, which must not look lost again."""
     sandbox = with_settled_orders(make_sandbox)
     sandbox.lose_volume(POD)
@@ -99,7 +96,7 @@ def test_newer_markers_stay_and_hide_no_data(make_sandbox: Make) -> None:
 @pytest.mark.parametrize(
     "name", ["", "-moves", "-restart", "-share", "-drained", records.MOVES_KEY, records.EARLIER_KEY]
 )
-def test_a_newer_record_stops_a_move(make_sandbox: Make, name: str) -> None:
+def test_a_newer_record_stops_a_move(make_sandbox, name):
     sandbox = grown(make_sandbox)
     if name.startswith("couchdiscover"):
         put(sandbox, POD, f"{DBS}/orders", {**ask(sandbox, POD, f"{DBS}/orders"), name: NEWER})
@@ -113,7 +110,7 @@ def test_a_newer_record_stops_a_move(make_sandbox: Make, name: str) -> None:
 
 
 @pytest.mark.parametrize("place", ["node", "StatefulSet"])
-def test_a_newer_record_stops_a_change_of_volumes(make_sandbox: Make, place: str) -> None:
+def test_a_newer_record_stops_a_change_of_volumes(make_sandbox, place):
     storage = scaled_down(make_sandbox)
     if place == "node":
         put(storage.sandbox, "couchdb-0", MARKER, {"format": 2})
@@ -130,7 +127,7 @@ def test_a_newer_record_stops_a_change_of_volumes(make_sandbox: Make, place: str
 # --- what 94c966cc has left ---
 
 
-def file_of(stored: Any) -> File:
+def file_of(stored):
     file = File()
     for seq, document in stored["changes"]:
         file.update_seq = seq - 1
@@ -141,7 +138,7 @@ def file_of(stored: Any) -> File:
     return file
 
 
-def cluster_from(make: Make, name: str) -> Sandbox:
+def cluster_from(make, name):
     """Returns four nodes with the volumes and the in-memory settings of a sample."""
     sandbox, nodes = make(4), sample(name)
     for pod in nodes:
@@ -164,7 +161,7 @@ def cluster_from(make: Make, name: str) -> Sandbox:
 @pytest.mark.parametrize(
     "name", ["drain-while-filling", "drain-after-restart", "drain-with-purges", "drain-finished"]
 )
-def test_a_drain_of_the_last_release_is_finished(make_sandbox: Make, name: str) -> None:
+def test_a_drain_of_the_last_release_is_finished(make_sandbox, name):
     sandbox = cluster_from(make_sandbox, name)
     is_interrupted = name != "drain-finished"
     assert ("moves_unfinished" in run(sandbox, "check").problems) is is_interrupted
@@ -180,7 +177,7 @@ def test_a_drain_of_the_last_release_is_finished(make_sandbox: Make, name: str) 
     assert all(name.startswith("purge-mem3-") for name in left)
 
 
-def test_a_replacement_of_the_last_release_keeps_its_new_volume(make_sandbox: Make) -> None:
+def test_a_replacement_of_the_last_release_keeps_its_new_volume(make_sandbox):
     storage, annotations = with_storage(make_sandbox), sample("replace-while-refilling")
     sandbox, old = storage.sandbox, storage.volume_of(POD)
     storage.inits[POD] = 1, "Refilling."
@@ -191,7 +188,7 @@ def test_a_replacement_of_the_last_release_keeps_its_new_volume(make_sandbox: Ma
     storage.edit(PV, old, {"metadata": {"annotations": annotations[PV]}})
     new, writes = storage.volume_of(POD), [*storage.writes]
 
-    def end_refill(_pod: str, request: Request) -> None:
+    def end_refill(_pod, request):
         if request.path.endswith("/log"):
             sandbox.start(POD)
 

@@ -10,14 +10,14 @@ import pytest
 import requests
 
 from couchdiscover.couch.sessions import expiring_session
-from tests.support.setups.nodes import Make, ask, put
+from tests.support.setups.nodes import ask, put
 
 
 @pytest.mark.parametrize(
     ("new", "old", "timeout"),
     [("", "", 600), ("", "86400", 86400), ("300", "86400", 300), ("1h", "60", 60)],
 )
-def test_the_timeout_is_the_one_that_couchdb_uses(new: str, old: str, timeout: int) -> None:
+def test_the_timeout_is_the_one_that_couchdb_uses(new, old, timeout):
     """``new`` is the timeout in ``[chttpd_auth]``, and ``old`` in ``[couch_httpd_auth]``."""
     config = {
         "admins": {"ann": "-pbkdf2-00,salt,10"},
@@ -30,11 +30,11 @@ def test_the_timeout_is_the_one_that_couchdb_uses(new: str, old: str, timeout: i
 
 
 @pytest.mark.slow
-def test_real_nodes_accept_it_until_it_expires(real_sandbox: Make) -> None:
+def test_real_nodes_accept_it_until_it_expires(real_sandbox):
     sandbox, config = real_sandbox(1), "/_node/_local/_config"
     host, port = sandbox.address("couchdb-0")
 
-    def status(seconds: float) -> int:
+    def status(seconds):
         settings = ask(sandbox, "couchdb-0", config)
         session = expiring_session(settings, sandbox.deployment.user, time.time(), seconds)
         headers = {"Cookie": f"AuthSession={session}", "Accept": "application/json"}

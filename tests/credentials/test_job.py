@@ -6,18 +6,15 @@ and must neither change a user's own Secret nor replace a lost one.
 
 import re
 from base64 import b64decode
-from typing import Any
 
 import pytest
 
 from couchdiscover.credentials import job as credentials
 from couchdiscover.credentials.job import main
 from couchdiscover.net.runtime import Runtime
-from couchdiscover_sandbox.http import Answer, Handler, Request, Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.manifests.examples import container, documents, find
 from tests.support.manifests.jobs import play_module
-from tests.support.setups.nodes import Make
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import put_claim
 
 OF_THE_CHART = {"SECRET_NAME": "db", "UUID_CONFIG_MAP": "uuid", "CLAIM_PREFIX": "data-couchdb"}
@@ -26,16 +23,16 @@ EXAMPLE = {str(found).partition(":")[2]: found.content for found in documents("c
 JOB = "Job/couchdb-credentials"
 
 
-def create(sandbox: Sandbox, **variables: str) -> int:
+def create(sandbox, **variables):
     return main({"KUBECONFIG": str(sandbox.kubeconfig), **OF_THE_CHART, **variables}, Runtime())
 
 
-def stored(sandbox: Sandbox, secret: str = "db", uuid: str = "uuid") -> list[Any]:
+def stored(sandbox, secret="db", uuid="uuid"):
     objects = ("Secret", secret), ("ConfigMap", uuid)
     return [sandbox.api.get(kind, "default", name)["data"] for kind, name in objects]
 
 
-def test_the_example_creates_all_keys_once(make_sandbox: Make) -> None:
+def test_the_example_creates_all_keys_once(make_sandbox):
     sandbox = make_sandbox(0, statefulset="other")
     sandbox.api.put({**EXAMPLE[JOB]})
     code, log = play_module(sandbox, EXAMPLE, JOB)
@@ -54,10 +51,10 @@ def test_the_example_creates_all_keys_once(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_lost_answers_change_nothing(make_sandbox: Make) -> None:
+def test_lost_answers_change_nothing(make_sandbox):
     sandbox, seen = make_sandbox(0), set[tuple[str, str]]()
 
-    def lose_first_answer(request: Request, handle: Handler) -> Answer:
+    def lose_first_answer(request, handle):
         answer, key = handle(request), (request.method, request.path)
         is_first = key not in seen
         seen.add(key)
@@ -68,9 +65,7 @@ def test_lost_answers_change_nothing(make_sandbox: Make) -> None:
     assert [request.status for request in sandbox.api.requests].count(201) == 2
 
 
-def test_a_lost_secret_is_not_replaced(
-    make_sandbox: Make, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_lost_secret_is_not_replaced(make_sandbox, capsys):
     sandbox = make_sandbox(0)
     put_claim(sandbox, "couchdb-extra-0")  # of another StatefulSet
     assert create(sandbox) == 0
@@ -83,16 +78,14 @@ def test_a_lost_secret_is_not_replaced(
     assert (create(sandbox), stored(sandbox)[0]) == (0, secret["data"])
 
 
-def test_unread_pvcs_are_not_taken_for_none(make_sandbox: Make) -> None:
+def test_unread_pvcs_are_not_taken_for_none(make_sandbox):
     sandbox = make_sandbox(0)
     sandbox.api.forbid("list", "persistentvolumeclaims")
     assert create(sandbox) == 5
     assert {request.method for request in sandbox.api.requests} == {"GET"}
 
 
-def test_the_uuid_is_created_in_any_case(
-    make_sandbox: Make, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_uuid_is_created_in_any_case(make_sandbox, capsys):
     sandbox = make_sandbox(0)
     put_claim(sandbox, "couchdb-0")
     sandbox.api.forbid("*", "secrets")
@@ -100,7 +93,7 @@ def test_the_uuid_is_created_in_any_case(
     assert "ConfigMap uuid was missing, but volumes exist" in capsys.readouterr().err
 
 
-def test_a_secret_that_helm_would_delete(make_sandbox: Make) -> None:
+def test_a_secret_that_helm_would_delete(make_sandbox):
     """The official chart has rendered it, and the parent chart no longer does."""
     sandbox, annotations = make_sandbox(0), {"meta.helm.sh/release-name": "db"}
     for code in (6, 0):
@@ -111,7 +104,7 @@ def test_a_secret_that_helm_would_delete(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize(("created_at", "code"), [("11:59", 0), ("11:00", 6)])
-def test_the_example_notices_a_lost_secret(make_sandbox: Make, created_at: str, code: int) -> None:
+def test_the_example_notices_a_lost_secret(make_sandbox, created_at, code):
     """One ``kubectl apply`` also creates the pods, whose PVCs can be bound before the Job runs."""
     sandbox = make_sandbox(0, statefulset="other")
     job = {"name": "couchdb-credentials", "creationTimestamp": "2026-01-01T12:00:00Z"}
@@ -123,9 +116,7 @@ def test_the_example_notices_a_lost_secret(make_sandbox: Make, created_at: str, 
     assert ("Secret couchdb-admin is missing" in log) is bool(code)
 
 
-def test_the_users_secret_is_awaited_and_never_changed(
-    make_sandbox: Make, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_users_secret_is_awaited_and_never_changed(make_sandbox, capsys, monkeypatch):
     sandbox, own = make_sandbox(0), {"EXISTING_SECRET": "mine", "EXISTING_KEYS": "login,password"}
     secret = {"kind": "Secret", "metadata": {"name": "mine"}}
     with monkeypatch.context() as patch:
@@ -138,7 +129,7 @@ def test_the_users_secret_is_awaited_and_never_changed(
         assert "has no value for these keys: password." in capsys.readouterr().err
     assert {request.method for request in sandbox.api.requests} == {"GET"}
 
-    def fill_later(request: Request, handle: Handler) -> Answer:
+    def fill_later(request, handle):
         answer = handle(request)
         if request.path.endswith("/mine"):
             sandbox.api.put({**secret, "data": {"login": "YQ==", "password": "Yg=="}})
@@ -154,13 +145,8 @@ def test_the_users_secret_is_awaited_and_never_changed(
     ("status", "code", "reason"), [(404, 2, "Secret mine does not exist"), (403, 5, "Forbidden")]
 )
 def test_a_request_that_the_deadline_cuts_short_does_not_hide_the_reason(
-    make_sandbox: Make,
-    capsys: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-    status: int,
-    code: int,
-    reason: str,
-) -> None:
+    make_sandbox, capsys, monkeypatch, status, code, reason
+):
     sandbox, answers = make_sandbox(0), iter([Response(status, {})])
     sandbox.api.intercept = lambda _request, _handle: next(answers, Wire((5.0,)))
     monkeypatch.setattr(credentials, "SECRET_SECONDS", 1.0)
@@ -168,9 +154,7 @@ def test_a_request_that_the_deadline_cuts_short_does_not_hide_the_reason(
     assert reason in capsys.readouterr().err.splitlines()[-1]
 
 
-def test_a_release_of_the_official_chart(
-    make_sandbox: Make, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_release_of_the_official_chart(make_sandbox, capsys):
     sandbox, chart = make_sandbox(0), {"STATEFULSET": "couchdb", "RELEASE": "db", "SECRET_NAME": ""}
     assert create(sandbox, **chart) == 6
     assert "StatefulSet couchdb is not from this chart" in capsys.readouterr().err
@@ -185,5 +169,5 @@ def test_a_release_of_the_official_chart(
     assert create(sandbox, **chart) == 0
 
 
-def test_the_job_exits_with_2_if_no_secret_or_config_map_is_named(make_sandbox: Make) -> None:
+def test_the_job_exits_with_2_if_no_secret_or_config_map_is_named(make_sandbox):
     assert create(make_sandbox(0), SECRET_NAME="", UUID_CONFIG_MAP="") == 2

@@ -6,10 +6,9 @@ single problem.
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import (
-    Make,
     assert_ready,
     create_database_on,
     intercept,
@@ -22,7 +21,7 @@ from tests.support.setups.situations import configure, make_cluster, pass_time
 pytestmark = pytest.mark.slow
 
 
-def test_undo_a_change_of_the_first_number(make_sandbox: Make) -> None:
+def test_undo_a_change_of_the_first_number(make_sandbox):
     """More replicas would not bring ``couchdb-0`` back, so the message names the other setting."""
     sandbox = make_cluster(make_sandbox)
     volume = sandbox.volume("couchdb-0")
@@ -37,14 +36,14 @@ def test_undo_a_change_of_the_first_number(make_sandbox: Make) -> None:
     assert_ready(sandbox)
 
 
-def test_volumes_that_were_moved_with_the_numbers(make_sandbox: Make) -> None:
+def test_volumes_that_were_moved_with_the_numbers(make_sandbox):
     """The volume of ``couchdb-0`` was given to ``couchdb-1``, and so on."""
     sandbox = make_cluster(make_sandbox)
     create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})
     pass_time(sandbox)
     volumes = [sandbox.volume(pod) for pod in sandbox.pods]
 
-    def restore() -> None:
+    def restore():
         for pod, volume in zip(sandbox.pods, volumes, strict=True):
             sandbox.restore(pod, volume)
         pass_time(sandbox)
@@ -58,16 +57,16 @@ def test_volumes_that_were_moved_with_the_numbers(make_sandbox: Make) -> None:
     assert_ready(sandbox)
 
 
-def test_a_firewall_between_the_nodes(make_sandbox: Make) -> None:
+def test_a_firewall_between_the_nodes(make_sandbox):
     """CouchDB then answers ``_system`` only after many seconds. The message names the ports."""
     sandbox = make_cluster(make_sandbox)
     for pod in sandbox.pods:
         separate(sandbox, pod)
 
-    def hang(_pod: str, request: Request) -> Response | None:
+    def hang(_pod, request):
         if request.path.endswith("/_system"):
             sandbox.network.sleep(15.0)
-        return None
+        return
 
     intercept(sandbox, hang)
     for command, code in (["run", "--timeout=60s"], 4), (["check"], 3):
@@ -89,8 +88,8 @@ def test_a_firewall_between_the_nodes(make_sandbox: Make) -> None:
     ],
 )
 def test_moving_a_file_is_advised_only_if_it_is_corrupt_and_has_a_good_copy(
-    make_sandbox: Make, error: str, pods: list[str], may_move: bool
-) -> None:
+    make_sandbox, error, pods, may_move
+):
     sandbox = form_cluster(make_sandbox(2))
     put(sandbox, "couchdb-0", "/orders?q=1")
     failure = Response(500, {"error": "error", "reason": error})
@@ -103,7 +102,7 @@ def test_moving_a_file_is_advised_only_if_it_is_corrupt_and_has_a_good_copy(
 
 
 @pytest.mark.parametrize("name", ["nonode@nohost", "couchdb@127.0.0.1", None])
-def test_one_node_on_purpose(make_sandbox: Make, name: str | None) -> None:
+def test_one_node_on_purpose(make_sandbox, name):
     options = {"couchdb-0": {"name": name}} if name else {}
     sandbox = make_sandbox(1, ini={"couchdb": {"single_node": "true"}}, pod_options=options)
     put(form_cluster(sandbox), "couchdb-0", "/notes")
@@ -114,7 +113,7 @@ def test_one_node_on_purpose(make_sandbox: Make, name: str | None) -> None:
 @pytest.mark.parametrize(
     "words", ["scale --replicas=2", "drain --replicas=2", "drain --pod=couchdb-2"]
 )
-def test_a_run_that_needs_two_copies_does_not_advise_three(make_sandbox: Make, words: str) -> None:
+def test_a_run_that_needs_two_copies_does_not_advise_three(make_sandbox, words):
     sandbox = form_cluster(make_sandbox(3))
     assert "set `[cluster] n` to 2" in run(sandbox, *words.split()).last_line
     configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -124,7 +123,7 @@ def test_a_run_that_needs_two_copies_does_not_advise_three(make_sandbox: Make, w
     assert ended.code == 0
 
 
-def test_a_timeout_names_its_request(make_sandbox: Make) -> None:
+def test_a_timeout_names_its_request(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     intercept(
         sandbox, lambda _, r: sandbox.network.sleep(6) if "_cluster_setup" in r.path else None

@@ -6,12 +6,12 @@ For the other states, ``test_situations.py`` asserts the complete list of proble
 import pytest
 
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, start_in_order, stop_pods
+from tests.support.setups.nodes import start_in_order, stop_pods
 from tests.support.setups.situations import configure, make_cluster, pass_time
 
 
 @pytest.mark.parametrize("purpose", ["healthy", "serving"])
-def test_a_restore_has_only_the_blocking_problem(make_sandbox: Make, purpose: str) -> None:
+def test_a_restore_has_only_the_blocking_problem(make_sandbox, purpose):
     sandbox = make_cluster(make_sandbox)
     sandbox.rename(namespace="restored")
     pass_time(sandbox)
@@ -20,7 +20,7 @@ def test_a_restore_has_only_the_blocking_problem(make_sandbox: Make, purpose: st
 
 
 @pytest.mark.parametrize("created", [1, 2])
-def test_a_pod_cannot_connect_to_pods_that_do_not_exist(make_sandbox: Make, created: int) -> None:
+def test_a_pod_cannot_connect_to_pods_that_do_not_exist(make_sandbox, created):
     sandbox = start_in_order(make_cluster(make_sandbox))
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     pass_time(sandbox)
@@ -30,13 +30,13 @@ def test_a_pod_cannot_connect_to_pods_that_do_not_exist(make_sandbox: Make, crea
     assert "couchdb-2" in str([ended.json["warnings"], ended.json["not_checked"]])
 
 
-def test_the_maintenance_mode_hides_databases_that_exist(make_sandbox: Make) -> None:
+def test_the_maintenance_mode_hides_databases_that_exist(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "true")
     assert run(sandbox, "check").expect(3).problems == {"maintenance_mode": "error"}
 
 
-def test_a_mounted_file_is_not_called_a_data_folder(make_sandbox: Make) -> None:
+def test_a_mounted_file_is_not_called_a_data_folder(make_sandbox):
     """The data is in the container. The only mount is the machine's time zone."""
     sandbox = form_cluster(make_sandbox(3))
     template = sandbox.api.get("StatefulSet", "default", "couchdb")["spec"]["template"]

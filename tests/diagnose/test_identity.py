@@ -4,12 +4,10 @@ All nodes need the same password hashes, UUID and session secret. The tests show
 are repaired, from which node, and which are only reported.
 """
 
-from typing import Any
-
 import pytest
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import SECRET, UUID, Config, Node
+from couchdiscover.cluster.nodes import SECRET, UUID, Config
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.diagnose.identity import (
     ESTABLISHED_SECONDS,
@@ -32,7 +30,7 @@ ADMIN, EVE = "admins/admin", "admins/eve"
 Identity = dict[str, str | None]
 
 
-def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node]:
+def members(*identities, uptimes=()):
     """Returns a cluster. ``identities`` has each node's differences from the usual settings."""
     ordinals = range(len(identities))
     return [
@@ -173,13 +171,11 @@ def members(*identities: Identity, uptimes: tuple[float, ...] = ()) -> list[Node
         ),
     ],
 )
-def test_differing_settings_lead_to_the_expected_repairs(
-    nodes: list[Node], more: dict[str, Any], repairs: list[Repair]
-) -> None:
+def test_differing_settings_lead_to_the_expected_repairs(nodes, more, repairs):
     assert list(compare_settings(observation(*nodes, size=len(nodes), **more)).repairs) == repairs
 
 
-def test_differences_that_are_only_reported() -> None:
+def test_differences_that_are_only_reported():
     nodes = members({ADMIN: OLD, SECRET: "t"}, {EVE: HASH}, {})
     pods = tuple(node.pod for node in nodes)
     expected = SettingsDifferences((), pods)
@@ -200,18 +196,16 @@ def test_differences_that_are_only_reported() -> None:
         pytest.param(members({ADMIN: OTHER}, {}), {}, id="run repairs our own administrator"),
     ],
 )
-def test_other_administrators_are_reported_if_missing_or_different(
-    nodes: list[Node], expected: dict[str, str]
-) -> None:
+def test_other_administrators_are_reported_if_missing_or_different(nodes, expected):
     assert differing_administrators(observation(*nodes, size=2)) == expected
 
 
-def with_marker(node: Node, uuid: str, at: str = "2026") -> Node:
+def with_marker(node, uuid, at="2026"):
     """Returns the node with a volume marker that keeps this UUID of the cluster."""
     return replace(node, volume_marker=VolumeMarker(node.name, node.uuid, {}, at, server_uuid=uuid))
 
 
-def test_the_newest_own_marker_keeps_the_uuid() -> None:
+def test_the_newest_own_marker_keeps_the_uuid():
     older, newer, clone = members({}, {}, {})
     nodes = (
         with_marker(older, "older", "2024"),
@@ -230,7 +224,7 @@ def test_the_newest_own_marker_keeps_the_uuid() -> None:
         pytest.param(100.0, "couchdb-1", True, id="the user names a node without a UUID"),
     ],
 )
-def test_the_kept_uuid_is_restored(uptime: float, source: str | None, is_restored: bool) -> None:
+def test_the_kept_uuid_is_restored(uptime, source, is_restored):
     nodes = members({UUID: "new"}, {UUID: None}, uptimes=(uptime, 100.0))
     marked = [with_marker(node, "kept") for node in nodes]
     differences = compare_settings(observation(*marked, size=2, sync_settings_from=source))
@@ -246,15 +240,13 @@ def test_the_kept_uuid_is_restored(uptime: float, source: str | None, is_restore
         pytest.param(LOCAL_SETTINGS, True, {}, id="a volume keeps the generated UUID"),
     ],
 )
-def test_a_uuid_is_at_risk_if_no_volume_or_mounted_file_keeps_it(
-    mount: str, lacked_uuid: bool, expected: dict[str, str]
-) -> None:
+def test_a_uuid_is_at_risk_if_no_volume_or_mounted_file_keeps_it(mount, lacked_uuid, expected):
     single = member(0, config=Config(SAME, uuid="u"), lacked_uuid=lacked_uuid)
     observed = observation(single, size=1, volumes={mount: Volume(persistent=True)})
     assert uuid_at_risk(observed) == expected
 
 
-def test_only_a_single_node_or_replications_put_the_uuid_at_risk() -> None:
+def test_only_a_single_node_or_replications_put_the_uuid_at_risk():
     config = Config(SAME, uuid="u")
     pair = member(0, 1, config=config), member(1, 0, config=config)
     assert not uuid_at_risk(observation(*pair, size=2))
@@ -271,9 +263,7 @@ def test_only_a_single_node_or_replications_put_the_uuid_at_risk() -> None:
         pytest.param("", ["b", "b"], {}, id="no marker has a UUID"),
     ],
 )
-def test_a_uuid_has_changed_if_all_nodes_agree_on_another_than_the_marker(
-    kept: str, uuids: list[str], expected: dict[str, str]
-) -> None:
+def test_a_uuid_has_changed_if_all_nodes_agree_on_another_than_the_marker(kept, uuids, expected):
     nodes = [
         with_marker(member(n, 1 - n, config=Config(SAME, uuid=uuids[n])), kept) for n in (0, 1)
     ]
@@ -291,8 +281,6 @@ def test_a_uuid_has_changed_if_all_nodes_agree_on_another_than_the_marker(
         ),
     ],
 )
-def test_settings_that_need_no_repair_yield_no_differences(
-    nodes: list[Node], secret_intended: bool
-) -> None:
+def test_settings_that_need_no_repair_yield_no_differences(nodes, secret_intended):
     observed = observation(*nodes, size=len(nodes), secret_intended=secret_intended)
     assert compare_settings(observed) == SettingsDifferences()

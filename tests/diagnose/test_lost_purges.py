@@ -7,8 +7,7 @@ import pytest
 
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod
-from tests.support.setups.nodes import Make, ask, has_equal_copies, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, has_equal_copies, put
 from tests.support.waiting import repeating
 
 pytestmark = pytest.mark.slow
@@ -16,7 +15,7 @@ pytestmark = pytest.mark.slow
 FIRST, LAST = "couchdb-0", "couchdb-1"
 
 
-def create_orders(sandbox: Sandbox, count: int) -> dict[str, list[str]]:
+def create_orders(sandbox, count):
     """Creates a database with one range, and returns the body of a request that purges it all."""
     put(sandbox, FIRST, "/orders?q=1&n=2")
     rows = ask(sandbox, FIRST, "/orders/_bulk_docs", "POST", {"docs": [{}] * count})
@@ -24,16 +23,16 @@ def create_orders(sandbox: Sandbox, count: int) -> dict[str, list[str]]:
     return {row["id"]: [row["rev"]] for row in rows}
 
 
-def synchronize(sandbox: Sandbox) -> None:
+def synchronize(sandbox):
     """Waits until CouchDB has replicated both ways, which it does 5 s after a change."""
     sandbox.network.sleep(8)
 
 
-def count_purges(sandbox: Sandbox) -> list[int]:
+def count_purges(sandbox):
     return [ask(sandbox, *copy)["purge_seq"] for copy in sorted(paths_by_pod(sandbox, "orders"))]
 
 
-def test_a_copy_that_was_filled_after_old_purges_is_not_outdated(real_sandbox: Make) -> None:
+def test_a_copy_that_was_filled_after_old_purges_is_not_outdated(real_sandbox):
     sandbox = form_cluster(real_sandbox(2))
     ask(sandbox, FIRST, "/orders/_purge", "POST", create_orders(sandbox, 10))
     put(sandbox, FIRST, "/orders/_purged_infos_limit", 2)
@@ -52,7 +51,7 @@ def test_a_copy_that_was_filled_after_old_purges_is_not_outdated(real_sandbox: M
             assert "copies_outdated" not in run(sandbox, "check", "--all-copies").problems
 
 
-def test_a_restored_copy_is_outdated_even_after_it_has_caught_up(real_sandbox: Make) -> None:
+def test_a_restored_copy_is_outdated_even_after_it_has_caught_up(real_sandbox):
     sandbox = form_cluster(real_sandbox(2))
     purge = create_orders(sandbox, 1)
     snapshot = sandbox.volume(LAST)

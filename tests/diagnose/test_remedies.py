@@ -6,9 +6,7 @@ command depends on an earlier one, the test first lets that earlier command fail
 
 import signal
 import time
-from pathlib import Path
 from subprocess import CalledProcessError
-from typing import Any
 from urllib.parse import quote, unquote
 
 import pytest
@@ -27,7 +25,6 @@ from tests.support.setups.nodes import (
     ANN,
     DEAD,
     USER,
-    Make,
     ask,
     count_documents,
     create_database_on,
@@ -37,7 +34,6 @@ from tests.support.setups.nodes import (
     send_request,
     stop_pods,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import add_member, configure, make_cluster
 from tests.support.waiting import wait_until
 
@@ -67,25 +63,25 @@ ORDERS = {("orders", part) for part in ("first", *APPLICATION)}
 """What ``make_cluster`` stores in its database."""
 
 
-def real_node(sandbox: Sandbox, pod: str) -> RealNode:
+def real_node(sandbox, pod):
     node = sandbox.nodes[pod]
     assert isinstance(node, RealNode)
     return node
 
 
-def url_with_login(sandbox: Sandbox, pod: str) -> str:
+def url_with_login(sandbox, pod):
     host, port = sandbox.address(pod)
     password = quote(sandbox.deployment.password, safe="")
     return f"http://{sandbox.deployment.user}:{password}@{host}:{port}"
 
 
-def read_as_ann(sandbox: Sandbox, pod: str, path: str) -> int:
+def read_as_ann(sandbox, pod, path):
     host, port = sandbox.address(pod)
     login, url = ("ann", str(USER["password"])), f"http://{host}:{port}{path}"
     return requests.get(url, auth=login, timeout=30, proxies={"no_proxy": host}).status_code
 
 
-def delete_newest_revision(operator: Operator, pod: str, database: str) -> list[str]:
+def delete_newest_revision(operator, pod, database):
     """Deletes the revision of a shard map with the largest suffix. Returns its files on the pod."""
     revisions = operator.paste(LIST_REVISIONS, POD=pod, DATABASE=database)
     newest = max(revisions, key=lambda revision: revision["suffix"])
@@ -97,7 +93,7 @@ def delete_newest_revision(operator: Operator, pod: str, database: str) -> list[
     ]
 
 
-def save_and_delete_file(sandbox: Sandbox, pod: str, path: str, database: str) -> None:
+def save_and_delete_file(sandbox, pod, path, database):
     """Follows docs/how-to/repairs.md."""
     file = OldFile(sandbox, pod, path, database)
     pasted = paste(sandbox, file.begin + file.save() + file.delete)
@@ -106,7 +102,7 @@ def save_and_delete_file(sandbox: Sandbox, pod: str, path: str, database: str) -
 
 @pytest.mark.in_ci
 @pytest.mark.runs(REPAIRS, CREATE_DATABASE, REPLICATE)
-def test_two_clusters_are_merged(real_sandbox: Make, tmp_path: Path) -> None:
+def test_two_clusters_are_merged(real_sandbox, tmp_path):
     sandbox = real_sandbox(2)
     operator = Operator(sandbox, tmp_path)
     for pod in sandbox.pods:
@@ -144,7 +140,7 @@ def test_two_clusters_are_merged(real_sandbox: Make, tmp_path: Path) -> None:
 
 
 @pytest.mark.runs(REPAIRS, DELETE_MEMBER)
-def test_only_a_member_that_is_not_connected_is_deleted(real_sandbox: Make, tmp_path: Path) -> None:
+def test_only_a_member_that_is_not_connected_is_deleted(real_sandbox, tmp_path):
     sandbox = real_sandbox(2)
     operator = Operator(sandbox, tmp_path)
     for pod in sandbox.pods:
@@ -167,7 +163,7 @@ def test_only_a_member_that_is_not_connected_is_deleted(real_sandbox: Make, tmp_
 
 @pytest.mark.runs(REPAIRS, SELECT_CLUSTER)
 @pytest.mark.runs(PAGE, CHECK, END_MAINTENANCE, ENABLE_PERUSER, SET_SECURITY, SET_ZONE)
-def test_settings_are_overwritten(real_sandbox: Make, tmp_path: Path) -> None:
+def test_settings_are_overwritten(real_sandbox, tmp_path):
     sandbox = make_cluster(real_sandbox, 2)
     operator = Operator(sandbox, tmp_path)
 
@@ -203,7 +199,7 @@ def test_settings_are_overwritten(real_sandbox: Make, tmp_path: Path) -> None:
 
 
 @pytest.mark.runs(PAGE, MOVE_FILE_ASIDE, RESTORE_SETTINGS)
-def test_a_damaged_file_is_rebuilt(real_sandbox: Make, tmp_path: Path) -> None:
+def test_a_damaged_file_is_rebuilt(real_sandbox, tmp_path):
     sandbox = form_cluster(real_sandbox(3))
     operator = Operator(sandbox, tmp_path)
     settings = {"_security": ANN_ONLY, "_revs_limit": 50, "_purged_infos_limit": 60}
@@ -238,7 +234,7 @@ def test_a_damaged_file_is_rebuilt(real_sandbox: Make, tmp_path: Path) -> None:
 
 
 @pytest.mark.runs(PAGE, ACCEPT_LOSS)
-def test_a_loss_is_accepted(real_sandbox: Make, tmp_path: Path) -> None:
+def test_a_loss_is_accepted(real_sandbox, tmp_path):
     sandbox = make_cluster(real_sandbox, 2)
     lost = create_database_on(sandbox, {sandbox.nodes[SECOND].name})
     put(sandbox, FIRST, f"/{lost}/only", {})
@@ -254,9 +250,7 @@ def test_a_loss_is_accepted(real_sandbox: Make, tmp_path: Path) -> None:
 
 @pytest.mark.in_ci
 @pytest.mark.runs(REPAIRS, LIST_REVISIONS, DELETE_REVISION)
-def test_databases_that_were_created_again_on_an_empty_node(
-    real_sandbox: Make, tmp_path: Path
-) -> None:
+def test_databases_that_were_created_again_on_an_empty_node(real_sandbox, tmp_path):
     """Each shard map has two revisions, and CouchDB's winner is arbitrary. So there are enough
     databases for the real one to lose at least once, nearly always."""
     sandbox, names = form_cluster(real_sandbox(3)), [f"app{number}" for number in range(8)]
@@ -279,7 +273,7 @@ def test_databases_that_were_created_again_on_an_empty_node(
         for peer in peers:
             peer.send_signal(signal.SIGCONT)
 
-    def shard_map(name: str) -> Any:
+    def shard_map(name):
         return ask(sandbox, THIRD, f"/_node/_local/_dbs/{name}?conflicts=true")
 
     wait_until(lambda: all("_conflicts" in shard_map(name) for name in names), 120)
@@ -307,9 +301,7 @@ def test_databases_that_were_created_again_on_an_empty_node(
         assert {read_as_ann(sandbox, pod, f"/{name}/first") for pod in sandbox.pods} == {200}
 
 
-def test_a_database_was_created_between_a_restore_and_adopt(
-    real_sandbox: Make, tmp_path: Path
-) -> None:
+def test_a_database_was_created_between_a_restore_and_adopt(real_sandbox, tmp_path):
     """CouchDB places one of the two ranges on the old node name."""
     sandbox = make_cluster(real_sandbox, 1)
     operator = Operator(sandbox, tmp_path)
@@ -333,9 +325,7 @@ def test_a_database_was_created_between_a_restore_and_adopt(
     assert_readable(sandbox, ORDERS | {("invoices", name) for name in accepted})
 
 
-def test_a_restored_database_was_created_again_on_an_empty_pod(
-    real_sandbox: Make, tmp_path: Path
-) -> None:
+def test_a_restored_database_was_created_again_on_an_empty_pod(real_sandbox, tmp_path):
     sandbox = make_cluster(real_sandbox, 2)
     operator = Operator(sandbox, tmp_path)
     sandbox.rename(namespace="restored")
@@ -353,9 +343,7 @@ def test_a_restored_database_was_created_again_on_an_empty_pod(
     assert_readable(sandbox, ORDERS | {("orders", "late")})
 
 
-def test_a_restored_database_was_deleted_and_created_again(
-    real_sandbox: Make, tmp_path: Path
-) -> None:
+def test_a_restored_database_was_deleted_and_created_again(real_sandbox, tmp_path):
     """The deletion leaves the files, because their shard map lists only the old node names."""
     sandbox = make_cluster(real_sandbox, 2)
     operator = Operator(sandbox, tmp_path)
@@ -376,9 +364,7 @@ def test_a_restored_database_was_deleted_and_created_again(
 
 
 @pytest.mark.moves
-def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(
-    real_sandbox: Make, tmp_path: Path
-) -> None:
+def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(real_sandbox, tmp_path):
     """Follows docs/how-to/moving-data.md#a-pod-that-would-be-removed-does-not-answer."""
     sandbox, dead = make_cluster(real_sandbox, 5), "couchdb-3"
     put(sandbox, FIRST, "/single?n=1&q=5")
@@ -403,9 +389,7 @@ def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(
 
 @pytest.mark.moves
 @pytest.mark.runs(PAGE, CREATE_COPIES)
-def test_one_snapshot_for_all_pods_ends_with_a_copy_on_each(
-    real_sandbox: Make, tmp_path: Path
-) -> None:
+def test_one_snapshot_for_all_pods_ends_with_a_copy_on_each(real_sandbox, tmp_path):
     original = make_cluster(real_sandbox, 2)
     snapshot = original.volume(FIRST)
     for pod in original.pods:

@@ -12,18 +12,17 @@ from pathlib import Path
 import pytest
 import requests
 
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
-from couchdiscover_sandbox.testbed import API, Proceed
+from couchdiscover_sandbox.testbed import API
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of, linked_sections
 from tests.support.pages.markdown import shell_blocks
-from tests.support.running.processes import REAL_PASSWORD, Result
+from tests.support.running.processes import REAL_PASSWORD
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import (
     QUICK,
-    Make,
     ask,
     create_documents,
     fail_requests,
@@ -33,7 +32,6 @@ from tests.support.setups.nodes import (
     send_request,
 )
 from tests.support.setups.releases import real_releases
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -57,11 +55,11 @@ Release = str | Path
 Ini = dict[str, dict[str, str]]
 
 
-def checksums(xxhash: str) -> Ini:
+def checksums(xxhash):
     return {"couchdb": {"write_xxhash_checksums": xxhash}}
 
 
-def roll(sandbox: Sandbox, release: Release) -> None:
+def roll(sandbox, release):
     """Replaces all pods as Kubernetes does. Each must be allowed to start."""
     for pod in reversed(sandbox.pods):
         sandbox.upgrade(pod, release)
@@ -69,7 +67,7 @@ def roll(sandbox: Sandbox, release: Release) -> None:
         ended.expect(0)
 
 
-def upgraded(sandbox: Sandbox, release: Release = NEW) -> Sandbox:
+def upgraded(sandbox, release=NEW):
     """Forms a cluster, upgrades it, and then writes to an older and to a new database."""
     put(form_cluster(sandbox), "couchdb-0", "/orders")
     roll(sandbox, release)
@@ -77,7 +75,7 @@ def upgraded(sandbox: Sandbox, release: Release = NEW) -> Sandbox:
     return sandbox
 
 
-def write_since_upgrade(sandbox: Sandbox) -> None:
+def write_since_upgrade(sandbox):
     put(sandbox, "couchdb-0", "/orders/since", {})
     create_documents(sandbox, "couchdb-0", "late")
     wait_until(
@@ -86,17 +84,17 @@ def write_since_upgrade(sandbox: Sandbox) -> None:
     )
 
 
-def marked(sandbox: Sandbox) -> list[str]:
+def marked(sandbox):
     return [pod for pod in sandbox.pods if NAME in ask(sandbox, pod, "/_node/_local/_all_dbs")]
 
 
-def assert_refused(ended: Result) -> None:
+def assert_refused(ended):
     ended.expect(6, reason="release_rolled_back", written=set())
     assert "Stop all clients, and start the newer release again." in ended.last_line
     assert "couchdiscover adopt" not in ended.err
 
 
-def assert_nothing_is_missing(sandbox: Sandbox) -> None:
+def assert_nothing_is_missing(sandbox):
     assert run(sandbox).code == 0
     ended = run(sandbox, "check", "--wait")
     ended.expect(0)
@@ -105,7 +103,7 @@ def assert_nothing_is_missing(sandbox: Sandbox) -> None:
         assert send_request(sandbox, pod, "/late/d7").ok
 
 
-def two_releases() -> tuple[Path, Path]:
+def two_releases():
     """Returns the folders of a real 3.3 and a real 3.5 or newer, or skips the test."""
     homes = chosen_homes()
     old = [home for home in homes if is_older(version_of(home), "3.4")]
@@ -118,21 +116,19 @@ def two_releases() -> tuple[Path, Path]:
 
 
 @pytest.fixture(params=["simulated", pytest.param("real", marks=pytest.mark.real)])
-def releases(request: pytest.FixtureRequest) -> tuple[Release, Release]:
+def releases(request):
     """CouchDB 3.3 and 3.5, once simulated and once real."""
     return two_releases() if request.param == "real" else (OLD, NEW)
 
 
-def on_release(make: Make, nodes: int, release: Release, **options: object) -> Sandbox:
+def on_release(make, nodes, release, **options):
     if isinstance(release, str):
         return make(nodes, version=release, **options)
     return make(nodes, real=release, password=REAL_PASSWORD, **options)
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_rollback_stops_at_its_first_pod(
-    make_sandbox: Make, releases: tuple[Release, Release], nodes: int
-) -> None:
+def test_a_rollback_stops_at_its_first_pod(make_sandbox, releases, nodes):
     old, new = releases
     sandbox = upgraded(on_release(make_sandbox, nodes, old), new)
     *peers, last = sandbox.pods
@@ -154,7 +150,7 @@ def test_a_rollback_stops_at_its_first_pod(
     assert_nothing_is_missing(sandbox)
 
 
-def test_no_file_of_a_rolled_back_node_is_opened(make_sandbox: Make) -> None:
+def test_no_file_of_a_rolled_back_node_is_opened(make_sandbox):
     """CouchDB 3.3 empties a file for good if it finds no header there that it can verify."""
     sandbox = upgraded(make_sandbox(1, version=OLD))
     sandbox.upgrade("couchdb-0", OLD)
@@ -164,7 +160,7 @@ def test_no_file_of_a_rolled_back_node_is_opened(make_sandbox: Make) -> None:
     assert not send_request(sandbox, "couchdb-0", "/orders/since").ok
 
 
-def test_all_pods_go_forward_again(make_sandbox: Make) -> None:
+def test_all_pods_go_forward_again(make_sandbox):
     """With a Job, nothing stops the rollback. The checkpoints of 3.3 can lose the shard maps."""
     sandbox = upgraded(make_sandbox(3, version=OLD))
     for pod in sandbox.pods:
@@ -180,7 +176,7 @@ def test_all_pods_go_forward_again(make_sandbox: Make) -> None:
     assert send_request(sandbox, LAST, "/late/d7").ok
 
 
-def test_a_release_that_reads_both_checksums_passes(make_sandbox: Make) -> None:
+def test_a_release_that_reads_both_checksums_passes(make_sandbox):
     sandbox = upgraded(make_sandbox(3, version=OLD))
     roll(sandbox, BETWEEN)
     assert_nothing_is_missing(sandbox)
@@ -192,15 +188,13 @@ def test_a_release_that_reads_both_checksums_passes(make_sandbox: Make) -> None:
     ("version", "setting", "is_marked"),
     [(NEW, "", True), (NEW, "false", False), (BETWEEN, "", False), (BETWEEN, "true", True)],
 )
-def test_a_job_marks_the_volumes_once(
-    make_sandbox: Make, version: str, setting: str, is_marked: bool
-) -> None:
+def test_a_job_marks_the_volumes_once(make_sandbox, version, setting, is_marked):
     sandbox = form_cluster(make_sandbox(2, version=version, ini=checksums(setting)))
     assert marked(sandbox) == (sandbox.pods if is_marked else [])
     assert run(sandbox).written == set()
 
 
-def test_commands_that_only_read_mark_nothing(make_sandbox: Make) -> None:
+def test_commands_that_only_read_mark_nothing(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     ask(sandbox, "couchdb-0", MARKER, "DELETE")
     for command in ("plan", "check", "check --wait", "run --timeout=0"):
@@ -209,7 +203,7 @@ def test_commands_that_only_read_mark_nothing(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("pod", [None, LAST])
-def test_a_run_that_fails_has_marked_the_volume(make_sandbox: Make, pod: str | None) -> None:
+def test_a_run_that_fails_has_marked_the_volume(make_sandbox, pod):
     """The marker is needed most after a failed run, because that failure makes Helm roll back."""
     sandbox = form_cluster(make_sandbox(3, version=OLD))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -220,7 +214,7 @@ def test_a_run_that_fails_has_marked_the_volume(make_sandbox: Make, pod: str | N
     assert marked(sandbox) == [LAST]
 
 
-def test_a_marker_that_cannot_be_written_is_a_warning(make_sandbox: Make) -> None:
+def test_a_marker_that_cannot_be_written_is_a_warning(make_sandbox):
     sandbox = make_sandbox(1)
     intercept(sandbox, fail_requests("couchdb-0", path=MARKER))
     ended = run(sandbox)
@@ -228,7 +222,7 @@ def test_a_marker_that_cannot_be_written_is_a_warning(make_sandbox: Make) -> Non
     assert "Failed to create the checksum marker of couchdb-0" in ended.err
 
 
-def test_without_the_kubernetes_api(make_sandbox: Make) -> None:
+def test_without_the_kubernetes_api(make_sandbox):
     sandbox = form_cluster(make_sandbox(3, version=OLD))
     credentials = {
         "COUCHDB_USER": sandbox.deployment.user,
@@ -244,8 +238,8 @@ def test_without_the_kubernetes_api(make_sandbox: Make) -> None:
     assert_refused(run(sandbox, *QUICK, pod=LAST, **credentials))
 
 
-def test_a_node_that_hides_its_version_in_the_headers(make_sandbox: Make) -> None:
-    def hide_version(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+def test_a_node_that_hides_its_version_in_the_headers(make_sandbox):
+    def hide_version(pod, request, proceed):
         answer = proceed()
         if pod == API or not isinstance(answer, Response):
             return answer
@@ -257,7 +251,7 @@ def test_a_node_that_hides_its_version_in_the_headers(make_sandbox: Make) -> Non
     assert_refused(run(sandbox, "check"))
 
 
-def test_without_a_marker_nothing_advises_adopt(make_sandbox: Make) -> None:
+def test_without_a_marker_nothing_advises_adopt(make_sandbox):
     sandbox = form_cluster(make_sandbox(1, version=OLD))
     sandbox.upgrade("couchdb-0", NEW)
     create_documents(sandbox, "couchdb-0", "late")
@@ -269,7 +263,7 @@ def test_without_a_marker_nothing_advises_adopt(make_sandbox: Make) -> None:
         assert "couchdiscover adopt" not in ended.err
 
 
-def test_without_a_marker_adopt_refuses_next_to_a_newer_node(make_sandbox: Make) -> None:
+def test_without_a_marker_adopt_refuses_next_to_a_newer_node(make_sandbox):
     sandbox = form_cluster(make_sandbox(2, version=OLD))
     sandbox.upgrade("couchdb-0", NEW)
     ended = run(sandbox, "adopt")
@@ -283,7 +277,7 @@ def test_without_a_marker_adopt_refuses_next_to_a_newer_node(make_sandbox: Make)
     ids=lambda release: f"real-{release.version}",
     indirect=True,
 )
-def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) -> None:
+def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox):
     """The marker is only a name, so the test creates it by hand and needs only CouchDB 3.3.
 
     Releases after 3.3 can read the files of 3.5.
@@ -295,7 +289,7 @@ def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox: Make) ->
     assert run(sandbox, "check").code == 0
 
 
-def follow(sandbox: Sandbox, start: str, release: Release, ini: Ini) -> bool:
+def follow(sandbox, start, release, ini):
     """Runs the commands of a block of the page until one fails, and returns whether none has.
 
     The sandbox stands in for Kubernetes, so that two real releases can take part. Helm's rollout
@@ -318,15 +312,13 @@ def follow(sandbox: Sandbox, start: str, release: Release, ini: Ini) -> bool:
     return True
 
 
-def can_log_in(sandbox: Sandbox) -> bool:
+def can_log_in(sandbox):
     url = "http://{}:{}/_session".format(*sandbox.address("couchdb-0"))
     return requests.post(url, json={"name": "ann", "password": "her-password"}, timeout=60).ok
 
 
 @pytest.mark.runs(PAGE, UPGRADE_FROM_33, GO_BACK)
-def test_both_settings_keep_the_way_back_open(
-    make_sandbox: Make, releases: tuple[Release, Release]
-) -> None:
+def test_both_settings_keep_the_way_back_open(make_sandbox, releases):
     old, new = releases
     is_real = isinstance(old, Path)  # simulated nodes let only administrators log in
     ini: Ini = {"couchdb": {}}
@@ -342,7 +334,7 @@ def test_both_settings_keep_the_way_back_open(
     assert not is_real or can_log_in(sandbox)
 
 
-def on_a_rolled_back_node(sandbox: Sandbox, block: str, new: Release) -> None:
+def on_a_rolled_back_node(sandbox, block, new):
     """Does to the only node what a block of "After a rollback", or of a linked section, would do.
 
     A block that sends a request reads ``orders``, the database that matters most to the reader.
@@ -358,7 +350,7 @@ def on_a_rolled_back_node(sandbox: Sandbox, block: str, new: Release) -> None:
         assert block.startswith(TAKE_SNAPSHOTS), f"no stand-in for {block}"
 
 
-def compact(sandbox: Sandbox, database: str) -> None:
+def compact(sandbox, database):
     """Compacts a database with one shard on the only real node, and waits for its new file."""
     node = sandbox.nodes["couchdb-0"]
     assert isinstance(node, RealNode)
@@ -371,9 +363,7 @@ def compact(sandbox: Sandbox, database: str) -> None:
 
 @pytest.mark.in_ci
 @pytest.mark.runs(PAGE, STOP_PODS, TAKE_SNAPSHOTS, GO_FORWARD)
-def test_the_steps_after_a_rollback_keep_a_compacted_database(
-    make_sandbox: Make, releases: tuple[Release, Release]
-) -> None:
+def test_the_steps_after_a_rollback_keep_a_compacted_database(make_sandbox, releases):
     """All documents are from before the upgrade. On real nodes, ``control`` shows that one read
     would have lost them. Simulated nodes do not compact, so there the test only runs the steps."""
     old, new = releases

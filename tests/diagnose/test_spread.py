@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Config
-from couchdiscover.couch.shards import NewCopy, ShardMap
+from couchdiscover.couch.shards import NewCopy
 from couchdiscover.diagnose.spread import concentrated_databases, domains_of, misplaced_databases
 from couchdiscover.kube.topology import Place
 from tests.support.stubs.observations import DEAD, RANGE, SAME, database, name, node, observation
@@ -56,8 +56,8 @@ A, B, C, D = map(Place, "abcd")
     ],
 )
 def test_concentrated_copies_are_reported_only_if_a_move_helps(
-    places: list[Place], shard_map: ShardMap, version: str, expected: dict[str, str]
-) -> None:
+    places, shard_map, version, expected
+):
     ordinals = range(len(places))
     nodes = [node(n, *ordinals, maps=[shard_map], version=version) for n in ordinals]
     observed = observation(*nodes, size=len(places))
@@ -80,9 +80,7 @@ ZONES = {name(0): "a", name(1): "a", name(2): "b"}
         pytest.param(database("orders", 0, 1), 4, {}, id="a node does not answer"),
     ],
 )
-def test_misplaced_copies_are_reported_only_if_a_move_helps(
-    shard_map: ShardMap, size: int, expected: dict[str, str]
-) -> None:
+def test_misplaced_copies_are_reported_only_if_a_move_helps(shard_map, size, expected):
     nodes = [node(n, 0, 1, 2, maps=[shard_map], zones=ZONES, **PLACEMENT) for n in range(3)]
     assert misplaced_databases(observation(*nodes, size=size)) == expected
 
@@ -95,7 +93,5 @@ def test_misplaced_copies_are_reported_only_if_a_move_helps(
         pytest.param(PLACEMENT, {}, id="the zones were not read"),
     ],
 )
-def test_zones_are_failure_domains_only_with_a_placement(
-    settings: dict[str, Any], expected: dict[str, str]
-) -> None:
+def test_zones_are_failure_domains_only_with_a_placement(settings, expected):
     assert domains_of(observation(node(0, 1, 2, **settings))).zones == expected

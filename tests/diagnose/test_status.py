@@ -14,12 +14,10 @@ from couchdiscover.cluster.nodes import (
     Config,
     MaintenanceOwner,
     MemberSettings,
-    Node,
     Refusal,
     Unavailability,
     UnavailableNode,
 )
-from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import CopySet
 from couchdiscover.couch.shards import Copy, Trace, VolumeMarker
 from couchdiscover.diagnose.status import CopyCounts, count_copies_of, status_of
@@ -46,15 +44,13 @@ COPY = Copy(name(2), SHOP.file(RANGE))
 NO_DRAIN, DRAIN = MemberSettings(), MemberSettings(cordoned=names(2))
 
 
-def with_copies(own: dict[str, Any] | None = None, **changes: Any) -> Observation:
+def with_copies(own=None, **changes):
     """Returns a cluster in which all nodes store copies. ``own`` changes the node of ``POD``."""
     last = member(2, 0, 1, maps=[SHOP], **own or {})
     return observation(*cluster(0, 1, 2, maps=[SHOP])[:2], last, **changes)
 
 
-def without_copies(
-    settings: MemberSettings | None, own: dict[str, Any] | None = None, **changes: Any
-) -> Observation:
+def without_copies(settings, own=None, **changes):
     """Returns a cluster in which no shard map lists the node of ``POD``."""
     maps = [database(title, 0, 1) for title in ("_users", "_replicator", "shop")]
     synced = tuple(
@@ -66,17 +62,17 @@ def without_copies(
     return observation(*nodes, **changes)
 
 
-def unavailable(*details: Any, **more: Any) -> Observation:
+def unavailable(*details, **more):
     why = UnavailableNode("to answer", *details, **more)
     return observation(*cluster(0, 1, 2)[:2], unavailable={POD: why})
 
 
-def in_mode(mode: str, owner: MaintenanceOwner = MaintenanceOwner.NONE) -> dict[str, Any]:
+def in_mode(mode, owner=MaintenanceOwner.NONE):
     config = Config(SAME, maintenance=mode, maintenance_owner=owner)
     return {"config": config, "up": "nolb" if mode == "nolb" else "maintenance_mode"}
 
 
-def restored() -> Node:
+def restored():
     old = "couchdb@old.example"
     shop = database("shop", old)
     marker = VolumeMarker(old, "2", {}, at="2026-01-01")
@@ -141,11 +137,11 @@ CASES = {
 
 
 @pytest.mark.parametrize(("seen", "expected"), CASES.values(), ids=CASES)
-def test_the_status_of_a_pod(seen: Observation, expected: str) -> None:
+def test_the_status_of_a_pod(seen, expected):
     assert status_of(seen, POD) == expected
 
 
-def test_each_status_has_a_case_and_is_documented_in_the_order_of_precedence() -> None:
+def test_each_status_has_a_case_and_is_documented_in_the_order_of_precedence():
     page = (ROOT / "docs/reference/output.md").read_text()
     section = page.partition("### Statuses")[2].partition("\n#")[0]
     assert re.findall(r"(?m)^\| `(.+?)` \|", section) == [*NodeStatus]
@@ -168,5 +164,5 @@ COUNTS = {
 
 
 @pytest.mark.parametrize(("seen", "expected"), COUNTS.values(), ids=COUNTS)
-def test_an_unknown_number_of_copies_is_never_zero(seen: Observation, expected: CopyCounts) -> None:
+def test_an_unknown_number_of_copies_is_never_zero(seen, expected):
     assert count_copies_of(seen, POD) == expected

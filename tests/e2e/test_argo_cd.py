@@ -5,7 +5,6 @@ failure with a command from that page.
 """
 
 import json
-from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -35,17 +34,13 @@ FIND_POD = "kubectl -n couchdb get pods"
 
 
 @pytest.fixture(scope="module")
-def argo_cd(
-    images: dict[str, str], tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Mapping[str, str]]:
+def argo_cd(images, tmp_path_factory):
     with running_argo_cd(tmp_path_factory.mktemp("argocd")) as environment:
         yield environment
 
 
 @pytest.fixture
-def app(
-    argo_cd: Mapping[str, str], images: dict[str, str], tmp_path: Path
-) -> Iterator[Application]:
+def app(argo_cd, images, tmp_path):
     """The Application, synced, in the page's own namespace."""
     namespace = Namespace("couchdb", tmp_path, images)
     app = Application(namespace, read_application(tmp_path / "git", namespace), argo_cd)
@@ -63,22 +58,22 @@ def app(
         app.shell("kubectl delete namespace couchdb")
 
 
-def identity(namespace: Namespace) -> object:
+def identity(namespace):
     """Returns what no sync may change: the Secret's data, and the UUID."""
     return namespace.get("secret", SERVICE)["data"], namespace.ask(FIRST, "/")["uuid"]
 
 
-def replicas(namespace: Namespace) -> int:
+def replicas(namespace):
     return int(namespace.get("statefulset", SERVICE)["spec"]["replicas"])
 
 
-def is_cordoned(namespace: Namespace, pod: str) -> bool:
+def is_cordoned(namespace, pod):
     name = namespace.ask(pod, "/_node/_local")["name"]
     return bool(namespace.ask(FIRST, f"/_node/_local/_nodes/{name}").get("decom"))
 
 
 @pytest.mark.runs(PAGE, "kubectl apply", "argocd app get", RESULT, PASSWORD, SYNC, END_SYNC)
-def test_a_second_sync_and_a_wrong_image(app: Application) -> None:
+def test_a_second_sync_and_a_wrong_image(app):
     namespace, image = app.namespace, app.values["image"]
     before = identity(namespace), namespace.uids(*STAYING)
     is_the_password = app.follow(PASSWORD) == namespace.bash(FIRST, 'printf %s "$COUCHDB_PASSWORD"')
@@ -98,7 +93,7 @@ def test_a_second_sync_and_a_wrong_image(app: Application) -> None:
 
 
 @pytest.mark.runs(PAGE, HOOK_LOG, SYNC, REPLACE_SYNC, RUN_CRON_JOB, FIND_POD)
-def test_scaling_with_failures_and_a_new_application(app: Application) -> None:
+def test_scaling_with_failures_and_a_new_application(app):
     """One history, because each part needs the result of the part before."""
     namespace = app.namespace
     before = identity(namespace)
@@ -115,7 +110,7 @@ def test_scaling_with_failures_and_a_new_application(app: Application) -> None:
     assert identity(namespace) == before
 
 
-def scale_up_after_a_failed_cronjob(app: Application) -> None:
+def scale_up_after_a_failed_cronjob(app):
     """Argo CD notices the failure only if the CronJob has succeeded before."""
     namespace = app.namespace
     namespace.kubectl("create", "job", "earlier", "--from=cronjob/db-couchdiscover")
@@ -137,13 +132,13 @@ def scale_up_after_a_failed_cronjob(app: Application) -> None:
     namespace.assert_data_on(FIRST, 4)
 
 
-def has_failed_last_run(namespace: Namespace) -> bool:
+def has_failed_last_run(namespace):
     status = namespace.get("cronjob", "db-couchdiscover").get("status", {})
     has_ended = "lastScheduleTime" in status and not status.get("active")
     return has_ended and status.get("lastSuccessfulTime", "") < status["lastScheduleTime"]
 
 
-def take_back_a_failed_scale_down(app: Application) -> None:
+def take_back_a_failed_scale_down(app):
     """The first hook waits in vain for a node in maintenance mode."""
     namespace, hooks = app.namespace, app.values["couchdiscover"]
     namespace.ask(LAST, MAINTENANCE, "PUT", "nolb")
@@ -159,7 +154,7 @@ def take_back_a_failed_scale_down(app: Application) -> None:
     assert (replicas(namespace), is_cordoned(namespace, LAST)) == (4, False)
 
 
-def take_back_a_running_scale_down(app: Application) -> None:
+def take_back_a_running_scale_down(app):
     namespace = app.namespace
     app.apply(replicas=3)
     wait_until(lambda: is_cordoned(namespace, LAST), 300, pause=1)
@@ -169,7 +164,7 @@ def take_back_a_running_scale_down(app: Application) -> None:
     namespace.assert_data_on(FIRST, 4)
 
 
-def delete_and_create(app: Application) -> None:
+def delete_and_create(app):
     app.shell("argocd app delete db --yes --wait")
     app.namespace.wait_for_no_pods()
     assert "exit code 6" in app.sync_to("Failed")

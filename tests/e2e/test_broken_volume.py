@@ -8,9 +8,7 @@ import subprocess
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
-from tests.support.manifests.helm import ClusterRelease
 from tests.support.pages.guide_reader import run_block
 from tests.support.waiting import wait_until
 
@@ -23,16 +21,14 @@ DOCUMENTS = 100
 
 
 @pytest.mark.runs(GUIDE, REPLACE, "kubectl rollout", REPLACE_ANYWAY)
-def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_a_volume_is_given_up_only_if_no_database_depends_on_it(namespace, cluster):
     cluster.succeed(*cluster.installation())
     assert namespace.ask(HEALTHY, "/single?n=1&q=3", "PUT")["ok"]
     assert namespace.ask(HEALTHY, "/orders", "PUT")["ok"]
     namespace.ask(HEALTHY, "/orders/_bulk_docs?w=3", "POST", {"docs": [{}] * DOCUMENTS})
     pvc = namespace.get("pvc", f"data-{BROKEN}")["metadata"]
 
-    def fail(start: str, pod: str = BROKEN) -> str:
+    def fail(start, pod=BROKEN):
         with pytest.raises(subprocess.CalledProcessError) as failure:
             run_block(namespace, PAGE, start, POD=pod)
         assert all(
@@ -40,11 +36,11 @@ def test_a_volume_is_given_up_only_if_no_database_depends_on_it(
         )
         return str(failure.value.output)
 
-    def report() -> str:
+    def report():
         pods = namespace.couchdiscover("check", "-s", "db-couchdb")["unavailable_pods"]
         return "".join(pod["ranges_elsewhere"] for pod in pods)
 
-    def break_volume(pod: str) -> None:
+    def break_volume(pod):
         namespace.break_volume(pod)
         wait_until(lambda: report() == "no", 120)
 

@@ -9,15 +9,12 @@ from dataclasses import replace
 
 import pytest
 
-from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.cluster.clients import writing_client
-from tests.support.cluster.kubectl import Json, Namespace
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import (
     CLUSTER_CHART,
     TIMED_OUT,
-    ClusterRelease,
     assert_failed,
     to_install,
 )
@@ -27,12 +24,12 @@ FIRST, STATEFULSET = "db-couchdb-0", "statefulset/db-couchdb"
 STAYING = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 
 
-def identity(namespace: Namespace) -> tuple[Json, str]:
+def identity(namespace):
     """Returns what must survive everything: the Secret's data, and the UUID that CouchDB uses."""
     return namespace.get("secret", "db-couchdb")["data"], namespace.ask(FIRST, "/")["uuid"]
 
 
-def change_password(namespace: Namespace) -> None:
+def change_password(namespace):
     """As in docs/how-to/rotation.md."""
     secret = namespace.get("secret", "db-couchdb")
     data = secret["data"]
@@ -45,7 +42,7 @@ def change_password(namespace: Namespace) -> None:
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("version", [HELM_3, HELM], ids=["helm3", "helm4"])
-def test_a_whole_life(namespace: Namespace, cluster: ClusterRelease, version: PackageSet) -> None:
+def test_a_whole_life(namespace, cluster, version):
     cluster = replace(cluster, version=version)
     cluster.succeed(*cluster.installation())
     uids, before = namespace.uids(*STAYING), identity(namespace)
@@ -78,7 +75,7 @@ def test_a_whole_life(namespace: Namespace, cluster: ClusterRelease, version: Pa
     assert identity(namespace) == before
 
 
-def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
+def test_a_lost_secret(namespace, cluster):
     """It follows the message, and creates a new Secret."""
     cluster.succeed(*cluster.installation("databases={shop}", "--wait-for-jobs"))
     assert namespace.ask(FIRST, "/shop/first", "PUT", {})["ok"]
@@ -98,7 +95,7 @@ def test_a_lost_secret(namespace: Namespace, cluster: ClusterRelease) -> None:
 
 
 @pytest.mark.timeout(2400)
-def test_the_advice_for_an_impatient_helm(namespace: Namespace, cluster: ClusterRelease) -> None:
+def test_the_advice_for_an_impatient_helm(namespace, cluster):
     """As in "If a hook fails". The quota makes the scale-up longer than Helm's timeout."""
     cluster.succeed(*cluster.installation())
     assert namespace.ask(FIRST, "/orders?q=8", "PUT")["ok"]

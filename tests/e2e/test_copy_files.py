@@ -2,8 +2,6 @@
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
-from tests.support.manifests.helm import ClusterRelease
 from tests.support.setups.large_database import VIEW, build_indexes, document, seeded_pods, store
 
 FIRST, FOURTH = "db-couchdb-0", "db-couchdb-3"
@@ -18,12 +16,12 @@ OPTION_WITHOUT_PERMISSION = [
 ]
 
 
-def create(namespace: Namespace, database: str) -> None:
+def create(namespace, database):
     assert namespace.ask(FIRST, f"/{database}?q={RANGES}", "PUT")["ok"]
     store(namespace.ask_with_curl, FIRST, database, map(document, range(DOCUMENTS)))
 
 
-def assert_complete(namespace: Namespace, database: str) -> None:
+def assert_complete(namespace, database):
     """Counts the documents in each mapped copy, because a quorum would hide one that lacks some."""
     shard_map = namespace.ask(FIRST, f"/_node/_local/_dbs/{database}")
     name = database + bytes(shard_map["shard_suffix"]).decode()
@@ -42,9 +40,7 @@ def assert_complete(namespace: Namespace, database: str) -> None:
 
 
 @pytest.mark.timeout(2400)
-def test_the_hooks_seed_new_copies_only_with_the_permission(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_the_hooks_seed_new_copies_only_with_the_permission(namespace, cluster):
     """The fallback comes first, because a move from two pods to three has no wait of 60 s."""
     cluster.succeed(*cluster.installation("replicas=2", *OPTION_WITHOUT_PERMISSION))
     create(namespace, "orders")

@@ -8,13 +8,10 @@ import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.e2e.cluster.programs import HELM_3
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.deployments import (
     HELM_GUIDE,
     SCALING_GUIDE,
@@ -24,7 +21,6 @@ from tests.support.manifests.deployments import (
 )
 from tests.support.manifests.helm import (
     CLUSTER_CHART,
-    ClusterRelease,
     assert_failed,
     options_for,
     to_install,
@@ -46,7 +42,7 @@ done
 """Without a password, CouchDB responds with 401 if the database exists, and otherwise with 404."""
 
 
-def application(image: str) -> dict[str, Any]:
+def application(image):
     """Returns a Deployment that becomes Ready only when the databases of both aliases exist."""
     restricted = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
     container = {"image": image, "securityContext": restricted}
@@ -70,9 +66,7 @@ def application(image: str) -> dict[str, Any]:
     }
 
 
-def test_an_application_that_waits_for_the_databases_of_two_aliases(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
+def test_an_application_that_waits_for_the_databases_of_two_aliases(namespace, cluster, tmp_path):
     chart = parent_chart(tmp_path, *ALIASES)
     (chart / "templates" / "shop.yaml").write_text(json.dumps(application(cluster.couchdb_image)))
     own = [*cluster.values, "replicas=1", "networkPolicy.egress.enabled=true"]
@@ -85,18 +79,16 @@ def test_an_application_that_waits_for_the_databases_of_two_aliases(
     assert cluster.succeed("test", "db", "--logs").count("The write test passed") == len(ALIASES)
 
 
-def test_a_new_database_comes_without_hooks_and_after_an_error(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_a_new_database_comes_without_hooks_and_after_an_error(namespace, cluster):
     """Without its Secret, the Job fails. Had it given up, Helm 4 would fail in each upgrade."""
     chart = str(to_install(CLUSTER_CHART))
     cluster.succeed(*cluster.installation("replicas=1,databases={orders}", "--wait-for-jobs"))
     uids, password = namespace.uids(FIRST), namespace.get("secret", "db-couchdb")["data"]
 
-    def set_secret(data: dict[str, str]) -> None:
+    def set_secret(data):
         namespace.kubectl("patch", "secret", "db-couchdb", "--patch", json.dumps({"data": data}))
 
-    def job_has_restarted() -> bool:
+    def job_has_restarted():
         pods = namespace.get("pods", "--selector=batch.kubernetes.io/job-name")["items"]
         statuses = (status for pod in pods for status in pod["status"].get("containerStatuses", []))
         return any(status["restartCount"] for status in statuses)
@@ -115,16 +107,14 @@ def test_a_new_database_comes_without_hooks_and_after_an_error(
     assert namespace.uids(FIRST) == uids
 
 
-def test_a_secret_that_only_a_pod_creates(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
+def test_a_secret_that_only_a_pod_creates(namespace, cluster, tmp_path):
     """The test plays the CSI driver: it creates the Secret once the pod has mounted the volume."""
     cluster = replace(cluster, version=HELM_3)  # the other tests use Helm 4
     values = values_on(HELM_GUIDE, "secretProviderClass")
     values["extraVolumes"] = [{"name": "secrets-store", "emptyDir": {}}]
     options = [values_file(tmp_path, values), "replicas=1,databases={orders}", "--wait-for-jobs"]
 
-    def pod_lacks_secret() -> bool:
+    def pod_lacks_secret():
         pods = namespace.kubectl("get", "pod", FIRST, "--ignore-not-found", "--output=yaml")
         return 'secret "my-secret" not found' in pods or installation.done()
 
@@ -139,7 +129,7 @@ def test_a_secret_that_only_a_pod_creates(
     assert annotations.items() >= values["serviceAccount"]["annotations"].items()
 
 
-def responds(address: str, port: int) -> bool:
+def responds(address, port):
     try:
         with socket.create_connection((address, port), timeout=3) as connection:
             connection.sendall(b"GET /_up HTTP/1.0\r\n\r\n")
@@ -148,9 +138,7 @@ def responds(address: str, port: int) -> bool:
         return False
 
 
-def test_a_node_port_admits_clients_by_their_addresses(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
+def test_a_node_port_admits_clients_by_their_addresses(namespace, cluster, tmp_path):
     """This machine is the client, so it must be able to reach the Kubernetes nodes."""
     nodes = namespace.get("nodes")["items"]
     addresses = {node["status"]["addresses"][0]["address"] for node in nodes}
@@ -161,7 +149,7 @@ def test_a_node_port_admits_clients_by_their_addresses(
     port = values["service"]["nodePort"]
     admit_client = f"networkPolicy.clients[1].ipBlock.cidr={client}/32"
 
-    def change(*changes: str) -> None:
+    def change(*changes):
         options = [values_file(tmp_path, values), "replicas=1", *changes]
         cluster.succeed(*cluster.installation(*options))
 
@@ -182,9 +170,7 @@ def test_a_node_port_admits_clients_by_their_addresses(
     wait_until(lambda: not responds(without_pod, port), 60, pause=1)
 
 
-def test_three_nodes_keep_one_copy(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
+def test_three_nodes_keep_one_copy(namespace, cluster, tmp_path):
     """Two nodes grow to three, so that the join hook really moves data."""
     values = values_file(tmp_path, values_on(SCALING_GUIDE, "COUCHDISCOVER_ALLOW_ONE_COPY"))
     cluster.succeed(
@@ -204,9 +190,7 @@ def test_three_nodes_keep_one_copy(
     cluster.succeed("test", "db")
 
 
-def test_two_nodes_become_one_in_two_upgrades(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
+def test_two_nodes_become_one_in_two_upgrades(namespace, cluster, tmp_path):
     """Follows docs/how-to/moving-data.md#fewer-nodes-than-copies."""
     cluster.succeed(*cluster.installation("replicas=2"))
     documents = [{"_id": f"order{number}"} for number in range(60)]

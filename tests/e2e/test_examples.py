@@ -7,14 +7,12 @@ import json
 import re
 import subprocess
 import time
-from pathlib import Path
 
 import pytest
 import yaml
 
 from tests.support.cluster.kubectl import (
     IMAGES,
-    Namespace,
     job_statefulset_patch,
     json_output,
     overlay,
@@ -27,7 +25,7 @@ NAMED = {"apiVersion": "any", "metadata": {"name": "any"}}
 
 
 @pytest.mark.parametrize("order", ["Parallel", "OrderedReady"])
-def test_the_job_after_each_change(namespace: Namespace, order: str) -> None:
+def test_the_job_after_each_change(namespace, order):
     namespace.apply("job", job_statefulset_patch(order))  # pods and Job wait for the credentials
     first = namespace.wait_for_job("couchdiscover")
     first.expect(0)
@@ -69,7 +67,7 @@ def test_the_job_after_each_change(namespace: Namespace, order: str) -> None:
     namespace.assert_ready(4)
 
 
-def test_data_is_moved_when_the_statefulset_is_resized(namespace: Namespace) -> None:
+def test_data_is_moved_when_the_statefulset_is_resized(namespace):
     namespace.create_credentials()
     assert namespace.run_job(statefulset_patch("Parallel")).succeeded
     assert namespace.ask("couchdb-0", "/orders?q=4", "PUT")["ok"]
@@ -103,7 +101,7 @@ def test_data_is_moved_when_the_statefulset_is_resized(namespace: Namespace) -> 
     namespace.assert_ready(4)
 
 
-def test_a_wrong_password_fails_the_job_at_once(namespace: Namespace) -> None:
+def test_a_wrong_password_fails_the_job_at_once(namespace):
     namespace.create_credentials()
     wrong = {"name": "COUCHDB_PASSWORD", "value": "wrong"}
     container = "/spec/template/spec/containers/0"
@@ -115,7 +113,7 @@ def test_a_wrong_password_fails_the_job_at_once(namespace: Namespace) -> None:
 
 @pytest.mark.parametrize("order", ["Parallel", "OrderedReady"])
 @pytest.mark.parametrize("example", ["initcontainer", "poststart"])
-def test_pods_that_join_by_themselves(namespace: Namespace, example: str, order: str) -> None:
+def test_pods_that_join_by_themselves(namespace, example, order):
     namespace.create_credentials()
     namespace.apply(example, statefulset_patch(order))
     namespace.wait_for_rollout()
@@ -141,7 +139,7 @@ def test_pods_that_join_by_themselves(namespace: Namespace, example: str, order:
     assert namespace.restarts() == {}
 
 
-def test_the_hooks_output_is_in_the_log(namespace: Namespace) -> None:
+def test_the_hooks_output_is_in_the_log(namespace):
     namespace.create_credentials()
     namespace.apply("poststart", statefulset_patch("Parallel", 1))
     namespace.wait_for_rollout()
@@ -150,7 +148,7 @@ def test_the_hooks_output_is_in_the_log(namespace: Namespace) -> None:
     assert "couchdiscover run" not in status
 
 
-def test_an_application_waits_and_the_smoke_test_passes(namespace: Namespace) -> None:
+def test_an_application_waits_and_the_smoke_test_passes(namespace):
     namespace.create_credentials()
     namespace.apply("app")
     namespace.apply("job", statefulset_patch("Parallel"))
@@ -160,7 +158,7 @@ def test_an_application_waits_and_the_smoke_test_passes(namespace: Namespace) ->
     run.expect(0)
 
 
-def test_the_cron_job_repairs_the_cluster(namespace: Namespace) -> None:
+def test_the_cron_job_repairs_the_cluster(namespace):
     namespace.create_credentials()
     namespace.apply("initcontainer", statefulset_patch("Parallel"))
     namespace.wait_for_rollout()
@@ -178,7 +176,7 @@ def test_the_cron_job_repairs_the_cluster(namespace: Namespace) -> None:
     assert len(namespace.shared_settings()) == 1
 
 
-def test_volumes_in_another_namespace(namespace: Namespace, other_namespace: Namespace) -> None:
+def test_volumes_in_another_namespace(namespace, other_namespace):
     """The volumes themselves are moved, because not every cluster has snapshots."""
     namespace.create_credentials()
     assert namespace.run_job(statefulset_patch("Parallel")).succeeded
@@ -211,7 +209,7 @@ def test_volumes_in_another_namespace(namespace: Namespace, other_namespace: Nam
 
 
 @pytest.mark.parametrize("example", ["job", "initcontainer", "poststart", "app", "ci", "cronjob"])
-def test_the_overlay_only_changes_images_and_patches(tmp_path: Path, example: str) -> None:
+def test_the_overlay_only_changes_images_and_patches(tmp_path, example):
     """This needs no cluster."""
     images = {name: f"localhost/{variable.lower()}:1" for name, variable in IMAGES.items()}
     order = {"job": job_statefulset_patch, "initcontainer": statefulset_patch}.get(example)

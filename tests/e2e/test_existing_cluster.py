@@ -7,10 +7,8 @@ import pytest
 import yaml
 
 from tests.support.cluster.clients import writing_client
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import EXAMPLES
-from tests.support.manifests.helm import OFFICIAL_CHART, ClusterRelease
-from tests.support.pages.guide_reader import Reader
+from tests.support.manifests.helm import OFFICIAL_CHART
 
 PAGE = "docs/how-to/existing-cluster.md"
 SCALING = "docs/how-to/moving-data.md"
@@ -18,7 +16,7 @@ PRUNE = "couchdiscover volume prune"
 FIRST = "db-couchdb-0"
 
 
-def install_official_chart(cluster: ClusterRelease) -> None:
+def install_official_chart(cluster):
     values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]
     repository, _, tag = cluster.couchdb_image.rpartition(":")
     values["image"] = {"repository": repository, "tag": tag}
@@ -29,7 +27,7 @@ def install_official_chart(cluster: ClusterRelease) -> None:
     cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", "--values=old.yaml")
 
 
-def assert_a_failed_upgrade_keeps_the_pvc(reader: Reader) -> None:
+def assert_a_failed_upgrade_keeps_the_pvc(reader):
     """The drain has recorded the PVC, but Helm has not removed its pod."""
     reader.fail(PAGE, "size=", HELM_DRIVER="invalid")
     assert "nothing to prune" in reader.follow(SCALING, PRUNE)
@@ -41,9 +39,7 @@ def assert_a_failed_upgrade_keeps_the_pvc(reader: Reader) -> None:
 @pytest.mark.runs(PAGE, "couchdiscover check", "helm install", "kubectl logs", "kubectl get pvc")
 @pytest.mark.runs(PAGE, "kubectl annotate", "couchdiscover scale", "size=", "helm uninstall")
 @pytest.mark.runs(SCALING, PRUNE)
-def test_the_release_keeps_its_secret_and_data(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_the_release_keeps_its_secret_and_data(namespace, cluster, reader):
     reader.replacements = {
         # A scheduled run would push the test's own Job out of the CronJob's history.
         "IMAGE": f"{cluster.image} --set 'cronJob.schedule=0 0 29 2 *'",

@@ -11,9 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
-from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.guide_reader import Reader
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/volumes.md"
@@ -26,7 +23,7 @@ FILL = "! head -c 32M /dev/zero >/opt/couchdb/data/filler"
 """Fails on a disk that is not the small one, instead of filling the machine's own."""
 
 
-def reserve_small_disk(namespace: Namespace) -> None:
+def reserve_small_disk(namespace):
     """Makes a free volume a disk of 16 MiB, and reserves it for the pod."""
     free = next(pv for pv in namespace.get("pv")["items"] if "claimRef" not in pv["spec"])
     (term,) = free["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"]
@@ -41,9 +38,7 @@ def reserve_small_disk(namespace: Namespace) -> None:
 @pytest.mark.skipif(not os.getenv("E2E_POWER"), reason="needs the cluster from packages")
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 @pytest.mark.runs(PAGE, DISK, REPLACE)
-def test_a_full_volume_is_replaced(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader, restarts: bool
-) -> None:
+def test_a_full_volume_is_replaced(namespace, cluster, reader, restarts):
     reserve_small_disk(namespace)
     cluster.succeed(*cluster.installation())
     assert namespace.ask(FIRST, "/orders", "PUT")["ok"]
@@ -52,7 +47,7 @@ def test_a_full_volume_is_replaced(
     assert f"The disks of these pods are full: {FULL}" in reader.fail(PAGE, DISK)
     namespace.couchdiscover("run", "--statefulset=db-couchdb", "--timeout=15s")  # as the CronJob
 
-    def says_so() -> bool:
+    def says_so():
         with suppress(AssertionError):  # until the container has started
             return "is full" in namespace.kubectl("logs", FULL, "--container=copy-config")
         return False

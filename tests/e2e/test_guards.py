@@ -6,9 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, to_install
-from tests.support.pages.guide_reader import Reader
 from tests.support.waiting import wait_until
 
 UPGRADES = "docs/how-to/upgrades.md"
@@ -17,26 +15,26 @@ FIRST, LAST = "db-couchdb-0", "db-couchdb-2"
 PODS = "--selector=couchdiscover/statefulset=db-couchdb"
 
 
-def install(namespace: Namespace, cluster: ClusterRelease, *values: str) -> None:
+def install(namespace, cluster, *values):
     cluster.succeed(*cluster.installation(*values))
     assert namespace.ask(FIRST, "/orders", "PUT")["ok"]
     assert namespace.ask(FIRST, "/orders/first", "PUT", {})["ok"]
 
 
-def uids(namespace: Namespace) -> dict[str, str]:
+def uids(namespace):
     pods = (pod["metadata"] for pod in namespace.get("pods", PODS)["items"])
     return {pod["name"]: pod["uid"] for pod in pods}
 
 
-def refused_upgrade(cluster: ClusterRelease) -> str:
+def refused_upgrade(cluster):
     chart = str(to_install(CLUSTER_CHART))
     ended = cluster.helm("upgrade", "db", chart, "--reuse-values", "--set=config.log.level=notice")
     assert ended.returncode != 0
     return ended.stdout
 
 
-def wait_for_log(namespace: Namespace, pod: str, container: str, text: str) -> None:
-    def has_text() -> bool:
+def wait_for_log(namespace, pod, container, text):
+    def has_text():
         with suppress(AssertionError):  # until the container has started
             return text in namespace.kubectl("logs", pod, f"--container={container}")
         return False
@@ -44,9 +42,7 @@ def wait_for_log(namespace: Namespace, pod: str, container: str, text: str) -> N
     wait_until(has_text, 300, pause=2)
 
 
-def test_an_upgrade_is_refused_while_pvcs_are_being_deleted(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_an_upgrade_is_refused_while_pvcs_are_being_deleted(namespace, cluster):
     install(namespace, cluster)
     before = uids(namespace)
     namespace.kubectl("delete", "pvc", "--all", "--wait=false")
@@ -75,9 +71,7 @@ def test_only_the_database_whose_only_copy_is_lost_is_named(namespace, cluster):
 
 
 @pytest.mark.runs(UPGRADES, REPAIR)
-def test_a_rollout_stops_no_pod_while_another_is_down(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_a_rollout_stops_no_pod_while_another_is_down(namespace, cluster, reader):
     install(namespace, cluster, "couchdiscover.timeout=20s")
     before = uids(namespace)
     namespace.ask(FIRST, "/_node/_local/_config/couchdb/maintenance_mode", "PUT", "true")
@@ -92,9 +86,7 @@ def test_a_rollout_stops_no_pod_while_another_is_down(
     assert namespace.ask(LAST, "/orders/first")["_id"] == "first"
 
 
-def test_pods_that_have_lost_all_volumes_form_no_empty_cluster(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_pods_that_have_lost_all_volumes_form_no_empty_cluster(namespace, cluster):
     install(namespace, cluster)
     secret = namespace.get("secret", "db-couchdb")["data"]
     del secret["COUCHDB_USER"]
@@ -115,9 +107,7 @@ def test_pods_that_have_lost_all_volumes_form_no_empty_cluster(
     install(namespace, cluster)
 
 
-def test_a_pod_does_not_start_an_old_release_on_a_newer_volume(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_a_pod_does_not_start_an_old_release_on_a_newer_volume(namespace, cluster):
     """The cluster has only one image of CouchDB, so a folder makes it look like 3.3."""
     install(namespace, cluster, "replicas=1")
     if namespace.ask(FIRST, "/")["version"].startswith("3.3"):
@@ -133,8 +123,8 @@ def test_a_pod_does_not_start_an_old_release_on_a_newer_volume(
 
 
 def test_a_copy_of_the_volumes_and_the_secret_does_not_reach_the_original(
-    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease
-) -> None:
+    namespace, other_namespace, cluster
+):
     values = "replicas=1", "networkPolicy.enabled=false"
     install(namespace, cluster, *values)
     secret = namespace.get("secret", "db-couchdb") | {"metadata": {"name": "db-couchdb"}}
@@ -147,7 +137,7 @@ def test_a_copy_of_the_volumes_and_the_secret_does_not_reach_the_original(
     other_namespace.kubectl(*command, text=namespace.bash(FIRST, pack))
     other_namespace.kubectl("delete", "pod", FIRST)
 
-    def members() -> dict[str, list[str]]:
+    def members():
         with suppress(AssertionError, ValueError):  # until CouchDB has started
             return dict(other_namespace.ask(FIRST, "/_membership"))
         return {}

@@ -6,13 +6,11 @@ something succeeds, it runs once with an earlier step that fails.
 
 import json
 import shlex
-from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
-from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, assert_failed, options_for
+from tests.support.manifests.helm import CLUSTER_CHART, assert_failed, options_for
 from tests.support.pages.blocks import block_of
 from tests.support.pages.terminal import Terminal
 
@@ -41,13 +39,13 @@ REMOVE_UNREAD = "unread="
 
 
 @pytest.fixture
-def terminal(namespace: Namespace, tmp_path: Path) -> Terminal:
+def terminal(namespace, tmp_path):
     terminal = Terminal(namespace, tmp_path)
     terminal.install_helm_and_couchdiscover()
     return terminal
 
 
-def install(terminal: Terminal, namespace: Namespace, *values: str) -> None:
+def install(terminal, namespace, *values):
     """Installs the release, and writes the document that ``assert_data`` reads."""
     images = {"--set couchdiscover.image=IMAGE": shlex.join(options_for(values))}
     terminal.follow(PAGE, INSTALL, images)
@@ -55,26 +53,24 @@ def install(terminal: Terminal, namespace: Namespace, *values: str) -> None:
     assert namespace.ask(FIRST, "/orders/first", "PUT", {"items": 7})["ok"]
 
 
-def assert_data(namespace: Namespace) -> None:
+def assert_data(namespace):
     assert namespace.ask(FIRST, "/orders/first")["items"] == 7
 
 
-def live_names(namespace: Namespace, kinds: str) -> set[str]:
+def live_names(namespace, kinds):
     """Returns the objects that nobody has asked to delete. A PVC outlives that while it is used."""
     found = (item["metadata"] for item in namespace.get(kinds)["items"])
     return {metadata["name"] for metadata in found if "deletionTimestamp" not in metadata}
 
 
-def log_of_hook(namespace: Namespace, hook: str) -> str:
+def log_of_hook(namespace, hook):
     return namespace.kubectl("logs", f"job/db-couchdiscover-{hook}")
 
 
 @pytest.mark.runs(PAGE, INSTALL)
 @pytest.mark.runs(SCALING, SCALE_UP, SCALE_DOWN)
 @pytest.mark.runs(VOLUMES, PRUNE)
-def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
-    namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
-) -> None:
+def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(namespace, cluster, terminal):
     install(terminal, namespace, *cluster.values)
     terminal.follow(SCALING, SCALE_UP)
     assert "The cluster is ready with 4 nodes." in log_of_hook(namespace, "after")
@@ -99,9 +95,7 @@ def test_only_the_pvc_of_a_drained_and_removed_pod_is_deleted(
 
 
 @pytest.mark.runs(PAGE, REMOVE_UNREAD)
-def test_a_pod_is_removed_unread_only_if_others_have_its_ranges(
-    namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
-) -> None:
+def test_a_pod_is_removed_unread_only_if_others_have_its_ranges(namespace, cluster, terminal):
     install(terminal, namespace, *cluster.values, "replicas=4")
     assert namespace.ask(FIRST, "/single?n=1&q=4", "PUT")["ok"]
     namespace.break_volume("db-couchdb-3")
@@ -120,9 +114,7 @@ def test_a_pod_is_removed_unread_only_if_others_have_its_ranges(
 @pytest.mark.runs(PAGE, SET, REMOVE, FORCE, STOP, START, ROLL_BACK)
 @pytest.mark.runs(PAGE, UNINSTALL, COME_BACK, REMOVE_PVCS, DELETE_ALL)
 @pytest.mark.runs(INSTALLING, "couchdiscover check", "job=run")
-def test_the_life_of_one_node(
-    namespace: Namespace, cluster: ClusterRelease, terminal: Terminal
-) -> None:
+def test_the_life_of_one_node(namespace, cluster, terminal):
     """One history, because each installation is expensive."""
     install(terminal, namespace, *cluster.values, "replicas=1")
     look_at_the_cluster(terminal, namespace)
@@ -134,7 +126,7 @@ def test_the_life_of_one_node(
     delete_for_good(terminal, namespace)
 
 
-def look_at_the_cluster(terminal: Terminal, namespace: Namespace) -> None:
+def look_at_the_cluster(terminal, namespace):
     assert "The write test passed" in terminal.follow(PAGE, "helm test")
     password = namespace.bash(FIRST, 'printf %s "$COUCHDB_PASSWORD"')
     is_the_password = terminal.follow(PAGE, "kubectl get secret") == password
@@ -149,7 +141,7 @@ def look_at_the_cluster(terminal: Terminal, namespace: Namespace) -> None:
     namespace.wait_for_job(job).expect(0)
 
 
-def uninstall_and_come_back(terminal: Terminal, namespace: Namespace) -> None:
+def uninstall_and_come_back(terminal, namespace):
     terminal.fail(PAGE, UNINSTALL, {">db-values": ">no-folder/db-values"})
     assert_data(namespace)
     terminal.follow(PAGE, UNINSTALL)
@@ -160,7 +152,7 @@ def uninstall_and_come_back(terminal: Terminal, namespace: Namespace) -> None:
     assert_data(namespace)
 
 
-def stop_and_start(terminal: Terminal, namespace: Namespace) -> None:
+def stop_and_start(terminal, namespace):
     terminal.follow(PAGE, STOP)
     namespace.wait_for_no_pods()
     terminal.follow(PAGE, START)
@@ -168,7 +160,7 @@ def stop_and_start(terminal: Terminal, namespace: Namespace) -> None:
     assert_data(namespace)
 
 
-def set_and_remove_a_setting(terminal: Terminal, namespace: Namespace) -> None:
+def set_and_remove_a_setting(terminal, namespace):
     terminal.follow(PAGE, SET)
     assert namespace.ask(FIRST, "/_node/_local/_config/chttpd")["require_valid_user"] == "true"
     terminal.follow(PAGE, REMOVE)
@@ -176,7 +168,7 @@ def set_and_remove_a_setting(terminal: Terminal, namespace: Namespace) -> None:
     assert_data(namespace)
 
 
-def resolve_a_conflict(terminal: Terminal, namespace: Namespace, cluster: ClusterRelease) -> None:
+def resolve_a_conflict(terminal, namespace, cluster):
     """The changed field is outside the pod template, so that no pod has to restart."""
     label = "app.kubernetes.io/name"
     namespace.kubectl("label", "statefulset/db-couchdb", f"{label}=edited", "--overwrite")
@@ -187,9 +179,7 @@ def resolve_a_conflict(terminal: Terminal, namespace: Namespace, cluster: Cluste
     assert_data(namespace)
 
 
-def end_a_pending_rollback(
-    terminal: Terminal, namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def end_a_pending_rollback(terminal, namespace, cluster):
     history = json.loads(cluster.succeed("history", "db", "--output=json"))
     (revision,) = (str(entry["revision"]) for entry in history if entry["status"] == "deployed")
     assert cluster.helm("rollback", "db", revision, "--timeout=1s").returncode == 1
@@ -200,7 +190,7 @@ def end_a_pending_rollback(
     assert_data(namespace)
 
 
-def delete_for_good(terminal: Terminal, namespace: Namespace) -> None:
+def delete_for_good(terminal, namespace):
     claim, credentials = f"data-{FIRST}", {"db-couchdb", "db-couchdb-uuid"}
     terminal.fail(PAGE, DELETE_ALL)  # the release is still installed
     assert {claim, *credentials} <= live_names(namespace, "pvc,secrets,configmaps")

@@ -6,17 +6,14 @@ The tests follow docs/how-to/volumes.md in a strict namespace, while a client wr
 import json
 import os
 import subprocess
-from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from statistics import mode
 
 import pytest
 
 from tests.support.cluster.clients import writing_client
-from tests.support.cluster.kubectl import REQUEST, Namespace
+from tests.support.cluster.kubectl import REQUEST
 from tests.support.manifests.examples import ROOT
-from tests.support.manifests.helm import ClusterRelease
 from tests.support.pages.guide_reader import run_block
 from tests.support.waiting import wait_until
 
@@ -31,7 +28,7 @@ FIRST, SECOND, _ = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 
 
 @pytest.fixture
-def workers(namespace: Namespace, cluster: ClusterRelease, strict: str) -> Iterator[list[str]]:
+def workers(namespace, cluster, strict):
     """Installs the chart, and returns the Kubernetes node of each pod."""
     if "E2E_POWER" not in os.environ:
         pytest.skip("takes Kubernetes nodes away, so it needs the throw-away cluster of nox -s e2e")
@@ -43,7 +40,7 @@ def workers(namespace: Namespace, cluster: ClusterRelease, strict: str) -> Itera
 
 
 @contextmanager
-def dead_machine(namespace: Namespace, pod: str) -> Iterator[None]:
+def dead_machine(namespace, pod):
     """Cuts the power of a pod's Kubernetes node, and waits until Kubernetes has noticed."""
     power, worker = os.environ["E2E_POWER"], namespace.get("pod", pod)["spec"]["nodeName"]
     subprocess.run([power, "off", worker], check=True)
@@ -56,7 +53,7 @@ def dead_machine(namespace: Namespace, pod: str) -> Iterator[None]:
 
 
 @pytest.mark.runs(GUIDE, DRAIN, "kubectl uncordon")
-def test_each_worker_is_drained(namespace: Namespace, workers: list[str]) -> None:
+def test_each_worker_is_drained(namespace, workers):
     uids = namespace.uids(*PODS)
     with pytest.raises(subprocess.CalledProcessError):  # `check` fails
         run_block(namespace, PAGE, DRAIN, NODE=workers[0], COUCHDISCOVER_TIMEOUT="invalid")
@@ -69,7 +66,7 @@ def test_each_worker_is_drained(namespace: Namespace, workers: list[str]) -> Non
     assert "refused" not in statuses
 
 
-def on_machines(namespace: Namespace, count: int) -> str:
+def on_machines(namespace, count):
     """Returns Helm's option that leaves CouchDB's pods only so many Kubernetes nodes."""
     if "E2E_POWER" not in os.environ:
         pytest.skip("needs the workers and the local volumes of the cluster of nox -s e2e")
@@ -82,7 +79,7 @@ def on_machines(namespace: Namespace, count: int) -> str:
 
 
 @pytest.mark.runs(GUIDE, DRAIN_TWO, "kubectl uncordon")
-def test_a_machine_with_two_pods_is_drained(namespace: Namespace, cluster: ClusterRelease) -> None:
+def test_a_machine_with_two_pods_is_drained(namespace, cluster):
     cluster.succeed(*cluster.installation(on_machines(namespace, 2)))
     places = {pod: namespace.get("pod", pod)["spec"]["nodeName"] for pod in PODS}
     shared = mode(places.values())
@@ -111,9 +108,7 @@ def test_a_machine_with_two_pods_is_drained(namespace: Namespace, cluster: Clust
 
 
 @pytest.mark.parametrize("machines", [1, 2])
-def test_with_one_pod_for_each_machine_the_budget_allows_a_drain(
-    namespace: Namespace, cluster: ClusterRelease, machines: int
-) -> None:
+def test_with_one_pod_for_each_machine_the_budget_allows_a_drain(namespace, cluster, machines):
     pods = PODS[:machines]
     cluster.succeed(*cluster.installation(on_machines(namespace, machines), f"replicas={machines}"))
     assert len({namespace.get("pod", pod)["spec"]["nodeName"] for pod in pods}) == machines
@@ -132,17 +127,15 @@ def test_with_one_pod_for_each_machine_the_budget_allows_a_drain(
 
 @pytest.mark.runs(GUIDE, "NODE=")
 @pytest.mark.runs(GUIDE, REPLACE, "kubectl rollout")
-def test_a_worker_dies_with_its_volume(
-    namespace: Namespace, cluster: ClusterRelease, workers: list[str]
-) -> None:
+def test_a_worker_dies_with_its_volume(namespace, cluster, workers):
     assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
 
-    def assert_stops(start: str, pod: str, kept: str) -> None:
+    def assert_stops(start, pod, kept):
         with pytest.raises(subprocess.CalledProcessError):
             run_block(namespace, PAGE, start, POD=pod)
         assert "deletionTimestamp" not in namespace.get(kept)["metadata"]
 
-    def has_all_ranges() -> bool:
+    def has_all_ranges():
         (report,) = namespace.couchdiscover("check", "-s", "db-couchdb")["unavailable_pods"]
         return bool(report["ranges_elsewhere"] == "yes")
 
@@ -160,7 +153,7 @@ def test_a_worker_dies_with_its_volume(
 
 
 @pytest.fixture
-def network_volume(namespace: Namespace, tmp_path: Path) -> Iterator[str]:
+def network_volume(namespace, tmp_path):
     """Reserves a volume for the first pod that every Kubernetes node can mount."""
     if os.getenv("E2E_CONTROL_PLANE") != "node":
         pytest.skip("needs the cluster from packages, whose Kubernetes nodes share their folders")
@@ -183,9 +176,7 @@ def network_volume(namespace: Namespace, tmp_path: Path) -> Iterator[str]:
 
 @pytest.mark.runs(GUIDE, "POD=", "NODE=")
 @pytest.mark.runs(GUIDE, "kubectl rollout")
-def test_a_volume_on_network_storage_follows_its_pod(
-    namespace: Namespace, network_volume: str, workers: list[str]
-) -> None:
+def test_a_volume_on_network_storage_follows_its_pod(namespace, network_volume, workers):
     """A database with one copy shows that the pod has its own data back, and not a refill."""
     documents = 30
     assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]

@@ -9,8 +9,6 @@ from contextlib import suppress
 import pytest
 
 from tests.support.cluster.clients import MEMBERS, USER, client_pod
-from tests.support.cluster.kubectl import Namespace
-from tests.support.manifests.helm import ClusterRelease
 from tests.support.setups.refills import COUNTING
 from tests.support.waiting import wait_until
 
@@ -31,20 +29,20 @@ while True:
 """
 
 
-def lose_volume(namespace: Namespace) -> None:
+def lose_volume(namespace):
     """Returns when the refill has begun."""
     namespace.kubectl("delete", "pvc", f"data-{LOST}", "--wait=false")
     namespace.kubectl("delete", "pod", LOST)
     wait_until(lambda: "Started the maintenance mode" in namespace.log_of_run(LOST), 300)
 
 
-def wait_until_ready(namespace: Namespace) -> None:
+def wait_until_ready(namespace):
     wait_until(lambda: "is a member of the cluster" in namespace.log_of_run(LOST), 600)
     namespace.kubectl("wait", "--for=condition=Ready", f"pod/{LOST}", "--timeout=120s")
 
 
 @pytest.mark.timeout(2400)
-def test_no_view_lacks_rows(namespace: Namespace, cluster: ClusterRelease) -> None:
+def test_no_view_lacks_rows(namespace, cluster):
     cluster.succeed(*cluster.installation())
     assert namespace.ask(FIRST, "/shop", "PUT")["ok"]
     namespace.ask(FIRST, "/shop/_security", "PUT", MEMBERS)
@@ -69,9 +67,7 @@ def test_no_view_lacks_rows(namespace: Namespace, cluster: ClusterRelease) -> No
     cluster.succeed("test", "db")
 
 
-def test_a_pod_whose_folder_was_emptied_starts_closed(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_a_pod_whose_folder_was_emptied_starts_closed(namespace, cluster):
     cluster.succeed(*cluster.installation())
     assert namespace.ask(FIRST, "/shop", "PUT")["ok"]
     namespace.ask(FIRST, "/shop/_bulk_docs?w=3", "POST", {"docs": [{}] * DOCUMENTS})

@@ -13,11 +13,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.cluster.kubectl import Json, Namespace
+from tests.support.cluster.kubectl import Json
 from tests.support.manifests.examples import EXAMPLES, ROOT
-from tests.support.manifests.helm import OFFICIAL_CHART, ClusterRelease, assert_failed
+from tests.support.manifests.helm import OFFICIAL_CHART, assert_failed
 from tests.support.pages.blocks import block_of
-from tests.support.pages.guide_reader import Reader
 from tests.support.setups.nodes import ANN, USER
 from tests.support.waiting import wait_until
 
@@ -52,7 +51,7 @@ esac
 """Stands in for ``docker compose``, with the pods of ``start_foreign_nodes`` as its services."""
 
 
-def write_notes(namespace: Namespace, pod: str) -> None:
+def write_notes(namespace, pod):
     """Creates a database that only the user ann and the administrator can read."""
     for path, body in {"/notes": None, "/notes/_security": SECURITY, ANN: USER}.items():
         assert namespace.ask(pod, path, "PUT", body)["ok"]
@@ -61,7 +60,7 @@ def write_notes(namespace: Namespace, pod: str) -> None:
     assert all(row["ok"] for row in rows)
 
 
-def assert_three_copies(namespace: Namespace) -> None:
+def assert_three_copies(namespace):
     for pod in PODS:
         assert namespace.ask(pod, "/")["uuid"] == UUID
         assert namespace.ask(pod, "/notes/_security") == SECURITY
@@ -69,7 +68,7 @@ def assert_three_copies(namespace: Namespace) -> None:
         assert namespace.count_own_documents(pod, "notes") == NOTES, pod
 
 
-def start_pod(namespace: Namespace, name: str, *containers: Json) -> None:
+def start_pod(namespace, name, *containers):
     """Starts a pod whose containers do not restart, and share CouchDB's data folder."""
     old = yaml.safe_load(OLD_VALUES.read_text())["couchdb"]
     shared = {
@@ -87,7 +86,7 @@ def start_pod(namespace: Namespace, name: str, *containers: Json) -> None:
     namespace.kubectl("create", "--filename=-", text=json.dumps(pod))
 
 
-def install_official_chart(cluster: ClusterRelease, **values: object) -> None:
+def install_official_chart(cluster, **values):
     old = yaml.safe_load(OLD_VALUES.read_text())["couchdb"]
     repository, _, tag = cluster.couchdb_image.rpartition(":")
     old["image"] = {"repository": repository, "tag": tag}
@@ -98,7 +97,7 @@ def install_official_chart(cluster: ClusterRelease, **values: object) -> None:
     cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", "--values=old.yaml")
 
 
-def edited_example(cluster: ClusterRelease, replicas: int) -> Json:
+def edited_example(cluster, replicas):
     """Returns ``from-official-chart.yaml`` with what every reader has to fill in."""
     values: Json = yaml.safe_load((EXAMPLES / "values" / "from-official-chart.yaml").read_text())
     values["config"]["couchdb"]["uuid"] = UUID
@@ -107,14 +106,14 @@ def edited_example(cluster: ClusterRelease, replicas: int) -> Json:
     return values | images | {"replicas": replicas}
 
 
-def start_client(clients: Namespace) -> None:
+def start_client(clients):
     with_curl = clients.images["docker.io/library/couchdb"]
     client = {"name": "client", "image": with_curl, "command": ["sleep", "3600"]}
     start_pod(clients, "client", client)
     clients.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=120s")
 
 
-def read_as_client(clients: Namespace, namespace: Namespace, login: str) -> str:
+def read_as_client(clients, namespace, login):
     """Runs the page's curl command in the client's pod, with the official chart's address."""
     url = f"http://db-svc-couchdb.{namespace.name}:5984"
     user, _, password = login.partition(":")
@@ -126,16 +125,14 @@ def read_as_client(clients: Namespace, namespace: Namespace, login: str) -> str:
     return answer
 
 
-def admin_login(namespace: Namespace, secret: str) -> str:
+def admin_login(namespace, secret):
     password = namespace.get("secret", secret)["data"]["adminPassword"]
     return f"admin:{base64.b64decode(password).decode()}"
 
 
 @pytest.mark.runs(PAGE, "helm template", "curl", "volumes=", UNINSTALL)
 @pytest.mark.runs(PAGE, ATTACH, "helm install", "helm test")
-def test_three_nodes_of_the_official_chart(
-    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_three_nodes_of_the_official_chart(namespace, other_namespace, cluster, reader):
     """With an Ingress and an ``extraSecretName``, and two attempts that skip the page's steps."""
     keys = "adminUsername", "adminPassword", "cookieAuthSecret", "erlangCookie"
     namespace.create_secret("own", *keys)
@@ -181,9 +178,7 @@ def test_three_nodes_of_the_official_chart(
 
 
 @pytest.mark.runs(PAGE, "helm upgrade", START_OVER)
-def test_one_node_of_the_official_chart_becomes_three(
-    namespace: Namespace, other_namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_one_node_of_the_official_chart_becomes_three(namespace, other_namespace, cluster, reader):
     """With the chart's own Secret, and the settings that are usual for a single node."""
     config = {
         "couchdb": {"uuid": UUID, "single_node": True},
@@ -217,7 +212,7 @@ def test_one_node_of_the_official_chart_becomes_three(
     assert_three_copies(namespace)
 
 
-def start_foreign_nodes(namespace: Namespace, password: str) -> None:
+def start_foreign_nodes(namespace, password):
     """Forms a cluster of three nodes that are named by their IP addresses, as machines often are.
 
     The container ``files`` keeps a pod's data folder readable after CouchDB has stopped.
@@ -240,7 +235,7 @@ def start_foreign_nodes(namespace: Namespace, password: str) -> None:
         name = namespace.ask(pod, "/_node/_local")["name"]
         assert namespace.ask(first, f"/_node/_local/_nodes/{name}", "PUT", {})["ok"]
 
-    def is_joined(pod: str) -> bool:
+    def is_joined(pod):
         return all(len(names) == len(pods) for names in namespace.ask(pod, "/_membership").values())
 
     wait_until(lambda: all(map(is_joined, pods)), 120)
@@ -250,9 +245,7 @@ def start_foreign_nodes(namespace: Namespace, password: str) -> None:
 
 @pytest.mark.runs(PAGE, "mkdir", "kubectl apply", "copy_folder", COPY_FOLDERS, ATTACH_COPIES)
 @pytest.mark.runs(PAGE, "helm install", "helm test")
-def test_a_cluster_from_compose(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_a_cluster_from_compose(namespace, cluster, reader):
     password = secrets.token_hex(12)
     start_foreign_nodes(namespace, password)
     write_notes(namespace, "couchdb0")

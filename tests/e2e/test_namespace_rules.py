@@ -2,14 +2,12 @@
 
 import json
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.deployments import HELM_GUIDE, values_file, values_on
 from tests.support.manifests.examples import ROOT
-from tests.support.manifests.helm import ClusterRelease, assert_failed
+from tests.support.manifests.helm import assert_failed
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
@@ -19,16 +17,14 @@ SECURITY = ROOT / "docs" / "reference" / "security.md"
 AS_DEPLOYER = "--kube-as-user=deployer"
 
 
-def grant(namespace: Namespace, role: str) -> None:
+def grant(namespace, role):
     """Binds a role such as ``clusterrole=edit`` to the deployer."""
     name = role.partition("=")[2]
     namespace.kubectl("create", "rolebinding", name, f"--{role}", "--user=deployer")
 
 
 @pytest.mark.parametrize("addition", ["role=manage-roles", "clusterrole=admin"])
-def test_a_deployer_needs_more_than_the_role_edit(
-    namespace: Namespace, cluster: ClusterRelease, addition: str
-) -> None:
+def test_a_deployer_needs_more_than_the_role_edit(namespace, cluster, addition):
     installation = cluster.installation("replicas=1", AS_DEPLOYER)
     grant(namespace, "clusterrole=edit")
     assert_failed(cluster.helm(*installation), r"roles\.rbac\.authorization\.k8s\.io .*forbidden")
@@ -42,10 +38,8 @@ def test_a_deployer_needs_more_than_the_role_edit(
     cluster.succeed("uninstall", "db", AS_DEPLOYER)
 
 
-def test_couchdb_needs_its_own_user_but_the_other_ids_are_free(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
-    def log_of_couchdb() -> str:
+def test_couchdb_needs_its_own_user_but_the_other_ids_are_free(namespace, cluster, tmp_path):
+    def log_of_couchdb():
         with suppress(AssertionError):  # the container has not started yet
             return namespace.kubectl("logs", FIRST, "--container=couchdb")
         return ""

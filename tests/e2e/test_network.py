@@ -6,8 +6,6 @@ of a pod that was replaced.
 
 import json
 import re
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -17,7 +15,7 @@ DNS = "kube-system"
 """The namespace of CoreDNS in clusters that were created with kubeadm."""
 
 
-def test_a_network_policy_that_separates_the_nodes(namespace: Namespace) -> None:
+def test_a_network_policy_that_separates_the_nodes(namespace):
     """All nodes answer over HTTP, but Erlang's ports are blocked."""
     namespace.create_credentials()
     once = patch(
@@ -37,7 +35,7 @@ def test_a_network_policy_that_separates_the_nodes(namespace: Namespace) -> None
 
 
 @pytest.fixture
-def cached_names(images: dict[str, str], tmp_path: Path) -> Iterator[None]:
+def cached_names(images, tmp_path):
     """Makes CoreDNS cache the cluster's names for 30 s, as in many clusters."""
     dns = Namespace(DNS, tmp_path, images)
     config_map = json.loads(
@@ -47,7 +45,7 @@ def cached_names(images: dict[str, str], tmp_path: Path) -> Iterator[None]:
         pytest.skip(f"needs CoreDNS to set its cache, but {DNS} has no ConfigMap coredns")
     original = config_map["data"]["Corefile"]
 
-    def configure(corefile: str) -> None:
+    def configure(corefile):
         data = json.dumps({"data": {"Corefile": corefile}})
         dns.kubectl("patch", "configmap", "coredns", "--type=merge", "--patch", data)
         dns.kubectl("rollout", "restart", "deployment/coredns")
@@ -61,7 +59,7 @@ def cached_names(images: dict[str, str], tmp_path: Path) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("cached_names")
-def test_all_pods_are_replaced_while_dns_is_cached(namespace: Namespace) -> None:
+def test_all_pods_are_replaced_while_dns_is_cached(namespace):
     """At first, nodes resolve each other's old addresses. CouchDB then tries again."""
     namespace.create_credentials()
     namespace.apply("initcontainer", statefulset_patch("Parallel"))

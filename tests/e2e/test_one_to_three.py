@@ -12,9 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.cluster.kubectl import GET, LOG_IN, Namespace, statefulset_patch
-from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.guide_reader import Reader
+from tests.support.cluster.kubectl import GET, LOG_IN, statefulset_patch
 from tests.support.pages.remedies import copy_database
 from tests.support.setups.nodes import ANN, USER
 from tests.support.waiting import wait_until
@@ -35,7 +33,7 @@ PROBLEMS = "docs/reference/problems.md"
 SCALE_WITHOUT_DATA = "kubectl get statefulset STATEFULSET"
 
 
-def start_one_node(namespace: Namespace) -> None:
+def start_one_node(namespace):
     manifests = Path(__file__).with_name("one-node.yaml").read_text()
     namespace.kubectl(
         "apply", "--filename=-", text=manifests.replace(IMAGE, namespace.images[IMAGE])
@@ -47,20 +45,20 @@ def start_one_node(namespace: Namespace) -> None:
     namespace.ask("couchdb-0", "/orders/_bulk_docs", "POST", {"docs": documents})
 
 
-def assert_all_orders(namespace: Namespace) -> None:
+def assert_all_orders(namespace):
     namespace.assert_ready(3)
     for pod in namespace.pods():
         assert len(namespace.ask(pod, "/orders/_all_docs")["rows"]) == ORDERS, pod
 
 
-def log_in_as_user(namespace: Namespace, pod: str) -> str:
+def log_in_as_user(namespace, pod):
     """Creates a user, and returns the header with her session."""
     assert namespace.ask(pod, ANN, "PUT", USER)["ok"]
     answer = namespace.bash(pod, f"COUCHDB_USER=ann COUCHDB_PASSWORD=x{LOG_IN}")
     return f"Cookie: {re.findall(r'AuthSession=[^;]+', answer)[0]}"
 
 
-def go_back_to_one_node(reader: Reader) -> None:
+def go_back_to_one_node(reader):
     """The operator has raised the replicas first, and a client has written to the new pod."""
     namespace, new_pod = reader.namespace, "couchdb-1"
     namespace.scale(2)
@@ -70,7 +68,7 @@ def go_back_to_one_node(reader: Reader) -> None:
 
     copy_database("stray", (namespace, new_pod), (namespace, "couchdb-0"))
 
-    def set_retention(policy: str) -> None:
+    def set_retention(policy):
         spec = {"persistentVolumeClaimRetentionPolicy": {"whenScaled": policy}}
         namespace.kubectl("patch", "statefulset/couchdb", "--patch", json.dumps({"spec": spec}))
 
@@ -88,7 +86,7 @@ def go_back_to_one_node(reader: Reader) -> None:
     assert [pvc["metadata"]["name"] for pvc in namespace.get("pvc")["items"]] == ["data-couchdb-0"]
 
 
-def make_the_service_headless(reader: Reader) -> None:
+def make_the_service_headless(reader):
     namespace = reader.namespace
     manifests = Path(__file__).with_name("one-node.yaml").read_text()
     headless = manifests.partition("---")[0]
@@ -107,7 +105,7 @@ def make_the_service_headless(reader: Reader) -> None:
 @pytest.mark.runs(PAGE, "couchdiscover rebalance", REPLACE_SERVICE)
 @pytest.mark.runs(PROBLEMS, SCALE_WITHOUT_DATA)
 @pytest.mark.runs(VOLUMES, REMOVE_PVC)
-def test_the_page(namespace: Namespace, reader: Reader) -> None:
+def test_the_page(namespace, reader):
     namespace.create_secret("couchdb-admin", "COUCHDB_USER", "COUCHDB_PASSWORD")
     start_one_node(namespace)
     go_back_to_one_node(reader)
@@ -126,7 +124,7 @@ def test_the_page(namespace: Namespace, reader: Reader) -> None:
     assert {len(names) for names in shard_map["by_range"].values()} == {3}
 
 
-def as_deployment(namespace: Namespace) -> str:
+def as_deployment(namespace):
     """Returns the manifests of the same node in a Deployment that names its PVC."""
     manifests = Path(__file__).with_name("one-node.yaml").read_text()
     *others, workload = yaml.safe_load_all(manifests.replace(IMAGE, namespace.images[IMAGE]))
@@ -140,9 +138,7 @@ def as_deployment(namespace: Namespace) -> str:
 
 @pytest.mark.runs(PAGE, "kubectl port-forward", "kubectl create secret generic db-", STOP_THE_NODE)
 @pytest.mark.runs(PAGE, ATTACH, "helm install", "helm test", "helm upgrade")
-def test_the_way_into_our_chart(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_the_way_into_our_chart(namespace, cluster, reader):
     password = secrets.token_hex(12)
     literals = "--from-literal=COUCHDB_USER=owner", f"--from-literal=COUCHDB_PASSWORD={password}"
     namespace.kubectl("create", "secret", "generic", "couchdb-admin", *literals)
@@ -193,7 +189,7 @@ def test_the_way_into_our_chart(
         ("poststart", "OrderedReady"),
     ],
 )
-def test_the_advice_of_an_empty_pod(namespace: Namespace, example: str, policy: str) -> None:
+def test_the_advice_of_an_empty_pod(namespace, example, policy):
     """The operator replaces the StatefulSet by an example with three replicas, in one change."""
     namespace.create_credentials()
     start_one_node(namespace)
@@ -201,7 +197,7 @@ def test_the_advice_of_an_empty_pod(namespace: Namespace, example: str, policy: 
     namespace.apply(example, statefulset_patch(policy))
     container = "couchdiscover" if example == "initcontainer" else "couchdb"
 
-    def has_advice() -> bool:
+    def has_advice():
         selector = "--selector=statefulset.kubernetes.io/pod-name=couchdb-1"
         log = namespace.kubectl("logs", selector, f"--container={container}", "--ignore-errors")
         return "Scale to 1 replica, run `couchdiscover adopt`, and scale up." in log

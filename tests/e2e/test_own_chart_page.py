@@ -1,14 +1,12 @@
 """Guards against commands of docs/how-to/existing-cluster.md that fail in a real parent chart."""
 
 import shutil
-from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.deployments import values_file
-from tests.support.manifests.helm import CHART, OFFICIAL_CHART, Release
+from tests.support.manifests.helm import CHART, OFFICIAL_CHART
 from tests.support.pages.terminal import Terminal
 
 PAGE = "docs/how-to/existing-cluster.md"
@@ -17,7 +15,7 @@ SCALE = "helm upgrade db"
 FIRST, SECOND = "db-couchdb-0", "db-couchdb-1"
 
 
-def copy_parent_chart(release: Release, folder: Path) -> None:
+def copy_parent_chart(release, folder):
     """Copies examples/helm with values for one node. Its dependencies come from local folders."""
     shutil.copytree(
         release.chart, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("charts")
@@ -39,7 +37,7 @@ def copy_parent_chart(release: Release, folder: Path) -> None:
     (folder / "values.yaml").write_text(yaml.safe_dump(values))
 
 
-def install_the_official_chart_alone(release: Release, parent: Path) -> None:
+def install_the_official_chart_alone(release, parent):
     """Installs it with the parent chart's values for it, but with its own generated Secret."""
     values = yaml.safe_load((parent / "values.yaml").read_text())["couchdb"]
     options = values_file(parent.parent, values | {"createAdminSecret": True})
@@ -49,9 +47,7 @@ def install_the_official_chart_alone(release: Release, parent: Path) -> None:
 
 @pytest.mark.timeout(1800)
 @pytest.mark.runs(PAGE, "kubectl get pvc", "helm dependency update", INSTALL, SCALE)
-def test_a_running_release_gets_a_parent_chart_and_grows(
-    namespace: Namespace, release: Release, tmp_path: Path
-) -> None:
+def test_a_running_release_gets_a_parent_chart_and_grows(namespace, release, tmp_path):
     terminal = Terminal(namespace, tmp_path)
     terminal.install_helm_and_couchdiscover()
     (terminal.folder / "charts").unlink()  # Helm puts the dependencies there

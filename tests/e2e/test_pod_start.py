@@ -7,9 +7,7 @@ import json
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace, statefulset_patch
-from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.guide_reader import Reader
+from tests.support.cluster.kubectl import statefulset_patch
 from tests.support.waiting import wait_until
 
 PAGE = "docs/how-to/troubleshooting.md"
@@ -25,7 +23,7 @@ sleep infinity & wait
 """Does what Budibase's image does, and prints the status of its request."""
 
 
-def assert_copy_is_refused(namespace: Namespace, pod: str, container: str) -> None:
+def assert_copy_is_refused(namespace, pod, container):
     options = ["--copy-to=copy", "--same-node", "--profile=restricted", f"--container={container}"]
     namespace.kubectl("debug", pod, *options, "--", "sleep", "600")
     wait_until(lambda: "is a copy of a pod" in namespace.kubectl("describe", "pod/copy"), 120)
@@ -34,9 +32,7 @@ def assert_copy_is_refused(namespace: Namespace, pod: str, container: str) -> No
 
 
 @pytest.mark.runs(PAGE, EXEC, DEBUG)
-def test_a_pod_of_the_example_can_be_inspected_but_not_copied(
-    namespace: Namespace, reader: Reader
-) -> None:
+def test_a_pod_of_the_example_can_be_inspected_but_not_copied(namespace, reader):
     namespace.create_credentials()
     namespace.apply("initcontainer", statefulset_patch("Parallel", 1))
     namespace.wait_for_rollout()
@@ -46,9 +42,7 @@ def test_a_pod_of_the_example_can_be_inspected_but_not_copied(
     assert "_dbs.couch" in reader.filling_in(TOOLS=image).follow(PAGE, DEBUG)
 
 
-def test_an_image_that_waits_for_up_finds_users_in_every_pod_of_the_chart(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_an_image_that_waits_for_up_finds_users_in_every_pod_of_the_chart(namespace, cluster):
     password = {"secretKeyRef": {"name": "db-couchdb", "key": "COUCHDB_PASSWORD"}}
     eager = {
         "name": "eager",

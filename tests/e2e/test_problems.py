@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace, overlay, statefulset_patch
+from tests.support.cluster.kubectl import overlay, statefulset_patch
 from tests.support.manifests.examples import OUR_IMAGE
-from tests.support.pages.guide_reader import Reader
 from tests.support.waiting import wait_until
 
 REPAIRS = "docs/how-to/repairs.md"
@@ -40,7 +39,7 @@ EXISTING = (
 )
 
 
-def manifest(namespace: Namespace, policy: str, *operations: tuple[str, str, object]) -> str:
+def manifest(namespace, policy, *operations):
     patches = [statefulset_patch(policy, 2, *operations)]
     folder = overlay(namespace.folder, "initcontainer", patches, namespace.images)
     return namespace.kubectl("kustomize", str(folder))
@@ -49,9 +48,7 @@ def manifest(namespace: Namespace, policy: str, *operations: tuple[str, str, obj
 @pytest.mark.runs(TROUBLESHOOTING, LIST_PODS, READ_LOG, CHECK, WAIT, CREATE_UUID)
 @pytest.mark.runs(REPAIRS, DEFINE_COUCH, CALL_COUCH)
 @pytest.mark.runs(TROUBLESHOOTING, REPLACE_STATEFULSET)
-def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
-    namespace: Namespace, reader: Reader
-) -> None:
+def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(namespace, reader):
     namespace.create_credentials()
     namespace.kubectl("apply", "--filename=-", text=manifest(namespace, "OrderedReady"))
     namespace.wait_for_rollout()
@@ -90,7 +87,7 @@ def test_a_pod_with_a_new_volume_gets_out_of_ordered_ready(
     assert namespace.ask(FIRST, "/orders/first")["amount"] == 1
 
 
-def recreate_the_uuid(reader: Reader) -> None:
+def recreate_the_uuid(reader):
     namespace = reader.namespace
     before = namespace.get("configmap", "couchdb-uuid")["data"]
     namespace.kubectl("delete", "configmap", "couchdb-uuid")
@@ -99,17 +96,17 @@ def recreate_the_uuid(reader: Reader) -> None:
     assert namespace.get("configmap", "couchdb-uuid")["data"] == before
 
 
-def apply_with_node_name(namespace: Namespace, host: str) -> None:
+def apply_with_node_name(namespace, host):
     text = manifest(namespace, "Parallel")
     assert RIGHT_HOST in text
     namespace.kubectl("apply", "--filename=-", text=text.replace(RIGHT_HOST, host))
 
 
-def wait_for_problem(namespace: Namespace, pod: str, words: str) -> None:
+def wait_for_problem(namespace, pod, words):
     wait_until(lambda: words in namespace.log_of_run(pod), 240, pause=2)
 
 
-def correct_unreachable_names(reader: Reader) -> None:
+def correct_unreachable_names(reader):
     """The first pod has a database under its wrong name, and the second is empty."""
     namespace = reader.namespace
     apply_with_node_name(namespace, "127.0.0.1")
@@ -134,7 +131,7 @@ def correct_unreachable_names(reader: Reader) -> None:
     assert result["exit_code"] == 0, result["message"]
 
 
-def undo_a_changed_name(reader: Reader) -> None:
+def undo_a_changed_name(reader):
     namespace = reader.namespace
     uids = namespace.uids(FIRST)
     apply_with_node_name(namespace, RIGHT_HOST.removesuffix(".cluster.local"))
@@ -146,11 +143,11 @@ def undo_a_changed_name(reader: Reader) -> None:
     assert namespace.uids(FIRST) == uids
 
 
-def remove_the_setting_for_one_copy(reader: Reader) -> None:
+def remove_the_setting_for_one_copy(reader):
     namespace = reader.namespace
     right = namespace.get("configmap", "couchdb-uuid")["data"]["uuid.ini"]
 
-    def restart_with(ini: str) -> None:
+    def restart_with(ini):
         data = json.dumps({"data": {"uuid.ini": ini}})
         namespace.kubectl("patch", "configmap/couchdb-uuid", f"--patch={data}")
         reader.filling_in(POD=BOTH).follow(REPAIRS, RESTART)
@@ -163,7 +160,7 @@ def remove_the_setting_for_one_copy(reader: Reader) -> None:
 @pytest.mark.timeout(1800)
 @pytest.mark.runs(REPAIRS, RESTART, WAIT_AND_READ)
 @pytest.mark.runs(RESTORE, ADOPT_IN_A_JOB)
-def test_remedies_that_restart_pods_keep_the_data(namespace: Namespace, reader: Reader) -> None:
+def test_remedies_that_restart_pods_keep_the_data(namespace, reader):
     reader.variables["COUCHDISCOVER_STATEFULSET"] = "couchdb"
     reader.follow(REPAIRS, DEFINE_COUCH)
     namespace.create_credentials()

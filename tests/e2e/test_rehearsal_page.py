@@ -3,11 +3,8 @@
 test_word_for_word.py runs the command that needs a running installation.
 """
 
-from pathlib import Path
-
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.helm import OFFICIAL_CHART
 from tests.support.pages.example_copies import copy_example
 from tests.support.pages.terminal import Terminal
@@ -16,7 +13,7 @@ PAGE = "docs/how-to/manifests.md"
 
 
 @pytest.mark.runs(PAGE, "kubectl kustomize", "couchdiscover demo", "kubectl apply", "helm template")
-def test_the_steps(namespace: Namespace, tmp_path: Path) -> None:
+def test_the_steps(namespace, tmp_path):
     terminal = Terminal(namespace, tmp_path)
     terminal.install_helm_and_couchdiscover()
     copy_example("initcontainer", terminal.folder)

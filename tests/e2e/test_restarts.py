@@ -7,14 +7,12 @@ status 200, but too few rows.
 
 import time
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
 
 from tests.support.cluster.clients import MEMBERS, USER, client_pod
 from tests.support.cluster.kubectl import Namespace, statefulset_patch
-from tests.support.manifests.helm import ClusterRelease
 from tests.support.setups.refills import COUNTING
 from tests.support.waiting import wait_until
 
@@ -47,26 +45,26 @@ class Installed:
     service: str
     pods: list[str]
 
-    def replace(self, *pods: str) -> None:
+    def replace(self, *pods):
         self.namespace.kubectl("delete", "pod", *pods, "--now")
         for pod in pods:
             self.namespace.kubectl("wait", "--for=create", f"pod/{pod}")
         self.wait_until_ready(*pods)
 
-    def kill(self, *pods: str) -> None:
+    def kill(self, *pods):
         self.namespace.kill_couchdb(*pods)
 
-    def wait_until_ready(self, *pods: str) -> None:
+    def wait_until_ready(self, *pods):
         self.namespace.kubectl("wait", "--for=condition=Ready", "pod", *pods, "--timeout=300s")
 
-    def create(self, database: str) -> None:
+    def create(self, database):
         first, ask = self.pods[0], self.namespace.ask
         assert ask(first, f"/{database}", "PUT")["ok"]
         assert ask(first, f"/{database}/_security", "PUT", MEMBERS)["ok"]
         assert ask(first, f"/{database}/_design/app?w=3", "PUT", COUNTING)["ok"]
         ask(first, "/_users/org.couchdb.user:shop?w=3", "PUT", USER)  # unless it exists
 
-    def write_without(self, pod: str, database: str) -> None:
+    def write_without(self, pod, database):
         """Leaves the pod's CouchDB frozen."""
         self.namespace.signal_couchdb(pod, "STOP")
         path, body = f"/{database}/_bulk_docs", {"docs": [{"missed": True}] * DOCUMENTS}
@@ -75,9 +73,7 @@ class Installed:
 
 
 @pytest.fixture(params=["chart", "example"])
-def installed(
-    request: pytest.FixtureRequest, namespace: Namespace, cluster: ClusterRelease
-) -> Installed:
+def installed(request, namespace, cluster):
     if request.param == "chart":
         cluster.succeed(*cluster.installation("config.chttpd.require_valid_user=true"))
         return Installed(namespace, "db-couchdb", namespace.pods())
@@ -87,9 +83,7 @@ def installed(
     return Installed(namespace, "couchdb-http", namespace.pods())
 
 
-def assert_no_count_is_low(
-    installed: Installed, database: str, restart: Callable[..., None]
-) -> None:
+def assert_no_count_is_low(installed, database, restart):
     namespace, (first, behind, _) = installed.namespace, installed.pods
     installed.create(database)
     installed.write_without(behind, database)
@@ -103,14 +97,14 @@ def assert_no_count_is_low(
     assert counts["failed"] < len(answers) / 2
 
 
-def test_no_count_is_low_after_a_restart(installed: Installed) -> None:
+def test_no_count_is_low_after_a_restart(installed):
     assert_no_count_is_low(installed, "replaced", installed.replace)
     assert_no_count_is_low(installed, "killed", installed.kill)
     assert installed.namespace.restarts().keys() == {f"{installed.pods[1]}/couchdb"}
     installed.namespace.assert_sessions_work(*installed.pods)
 
 
-def test_all_pods_recover_from_a_restart_at_once(installed: Installed) -> None:
+def test_all_pods_recover_from_a_restart_at_once(installed):
     namespace, pods = installed.namespace, installed.pods
     for restart in (installed.kill, installed.replace):
         database = restart.__name__
@@ -122,17 +116,15 @@ def test_all_pods_recover_from_a_restart_at_once(installed: Installed) -> None:
         assert not [name for name in namespace.restarts() if not name.endswith("/couchdb")]
 
 
-def test_the_mode_of_the_user_outlasts_a_restart(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_the_mode_of_the_user_outlasts_a_restart(namespace, cluster):
     cluster.succeed(*cluster.installation())
     pod = "db-couchdb-1"
 
-    def log() -> str:
+    def log():
         return namespace.kubectl("logs", pod, "--container=reopen")
 
-    def wait_for_run(earlier_log: str, reason: str) -> None:
-        def has_finished() -> bool:
+    def wait_for_run(earlier_log, reason):
+        def has_finished():
             return "has finished" in log().removeprefix(earlier_log).partition(reason)[2]
 
         wait_until(has_finished, 120, pause=1)

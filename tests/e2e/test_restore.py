@@ -8,18 +8,15 @@ import base64
 import json
 import re
 import sys
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.support.cluster.kubectl import Namespace, statefulset_patch
+from tests.support.cluster.kubectl import statefulset_patch
 from tests.support.cluster.snapshots import RESTORE_SIZE, snapshot_api
 from tests.support.manifests.examples import OUR_IMAGE, ROOT
-from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.guide_reader import Reader
 from tests.support.pages.remedies import copy_database
 from tests.support.waiting import wait_until
 
@@ -59,9 +56,7 @@ NOTED = "Application databases: 2.", "Documents: 20"
 
 
 @pytest.fixture
-def reader(
-    reader: Reader, cluster: ClusterRelease, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Reader]:
+def reader(reader, cluster, tmp_path, monkeypatch):
     """A reader with a stand-in for snapshots, who has filled in the page's variables."""
     namespace = reader.namespace
     monkeypatch.chdir("examples/restore")
@@ -90,7 +85,7 @@ def reader(
             namespace.kubectl("delete", "namespace", clone, "--ignore-not-found", "--wait=false")
 
 
-def write_orders(reader: Reader, pod: str = POD, secret: str = "db-couchdb") -> None:
+def write_orders(reader, pod=POD, secret="db-couchdb"):
     """Creates the databases and documents of ``NOTED``, and gives the reader the password."""
     namespace = reader.namespace
     for path, body in (("/orders", None), ("/archive", None), ("/orders/_local/own", {})):
@@ -101,23 +96,23 @@ def write_orders(reader: Reader, pod: str = POD, secret: str = "db-couchdb") -> 
     reader.variables["LOGIN"] = f"admin:{base64.b64decode(password).decode()}"
 
 
-def take_snapshot(reader: Reader, pvc: str = PVC) -> None:
+def take_snapshot(reader, pvc=PVC):
     fill_in("snapshots.yaml", {PVC: pvc, "name: couchdb-": "name: monday-"})
     reader.follow(PAGE, "kubectl create -f")
 
 
-def take_backup(reader: Reader) -> None:
+def take_backup(reader):
     take_snapshot(reader)
     reader.follow(PAGE, SAVE_FILES, SAVE_HANDLES)
     Path("snapshots.yaml").unlink()  # it is no part of the backup
 
 
-def fill_in_import(reader: Reader, namespace: str) -> None:
+def fill_in_import(reader, namespace):
     *_, driver, handle = Path(reader.variables["FOLDER"], "handles.txt").read_text().split()
     fill_in("import.yaml", {"copy": namespace, "DRIVER": driver, "HANDLE-OF-COUCHDB-0": handle})
 
 
-def fill_in(name: str, replacements: dict[str, str], pods: int = 1) -> None:
+def fill_in(name, replacements, pods=1):
     """Writes a file of the example with these replacements, and with entries for so many pods."""
     entries = (ROOT / "examples/restore" / name).read_text().split("---\n")
     text = "---\n".join(entries[: len(entries) // 3 * pods])
@@ -127,12 +122,12 @@ def fill_in(name: str, replacements: dict[str, str], pods: int = 1) -> None:
     Path(name).write_text(text)
 
 
-def assert_noted_numbers(reader: Reader, **variables: str) -> None:
+def assert_noted_numbers(reader, **variables):
     output = reader.follow(PAGE, VERIFY, **variables)
     assert [text for text in NOTED if text not in output] == []
 
 
-def restore_in_place(reader: Reader) -> str:
+def restore_in_place(reader):
     """Returns the command that undoes the restore."""
     namespace = reader.namespace
     uids = namespace.uids(POD)
@@ -154,7 +149,7 @@ def restore_in_place(reader: Reader) -> str:
     return str(re.findall(r"To undo, run `(.*)`", output)[-1])
 
 
-def assert_helm_manages_the_release(namespace: Namespace, cluster: ClusterRelease) -> None:
+def assert_helm_manages_the_release(namespace, cluster):
     """``volume restore`` has written to the StatefulSet, which must not take it from Helm."""
     refusal = namespace.couchdiscover("scale", "--statefulset=db-couchdb", "--replicas=2")
     assert "`helm upgrade`" in refusal["message"]
@@ -165,7 +160,7 @@ def assert_helm_manages_the_release(namespace: Namespace, cluster: ClusterReleas
     cluster.upgrade()
 
 
-def undo_the_restore(reader: Reader, command: str) -> None:
+def undo_the_restore(reader, command):
     reader.paste(command)
     assert reader.namespace.pods() == []
     reader.fail(PAGE, START_AFTER_UNDO)  # the backup's values are still set
@@ -175,7 +170,7 @@ def undo_the_restore(reader: Reader, command: str) -> None:
     assert "orders" not in reader.namespace.ask(POD, "/_all_dbs")
 
 
-def replicate_to_archive(reader: Reader) -> int:
+def replicate_to_archive(reader):
     """Replicates ``orders``, and returns how many documents the replication has looked at."""
     url = f"http://{reader.variables['LOGIN']}@127.0.0.1:5984"
     body = {"source": f"{url}/orders", "target": f"{url}/archive"}
@@ -183,7 +178,7 @@ def replicate_to_archive(reader: Reader) -> int:
     return 0 if result.get("no_changes") else int(result["history"][0]["missing_checked"])
 
 
-def forget_checkpoints(reader: Reader) -> None:
+def forget_checkpoints(reader):
     reader.fail(PAGE, FORGET_CHECKPOINTS, FAILING="port-forward")
     assert replicate_to_archive(reader) == 0, "the restored checkpoint must still exist"
     reader.follow(PAGE, FORGET_CHECKPOINTS)
@@ -191,7 +186,7 @@ def forget_checkpoints(reader: Reader) -> None:
     assert reader.namespace.ask(POD, "/orders/_local/own")["_id"] == "_local/own"
 
 
-def name_images(reader: Reader) -> None:
+def name_images(reader):
     """Edits the two files that the page names in the step before the clone is created."""
     name, _, tag = reader.namespace.images[OUR_IMAGE].rpartition(":")
     path = Path("../image/kustomization.yaml")
@@ -205,7 +200,7 @@ def name_images(reader: Reader) -> None:
     path.write_text(yaml.safe_dump_all([*others, statefulset]))
 
 
-def prepare_clone(reader: Reader) -> Namespace:
+def prepare_clone(reader):
     """Takes the steps before the clone is created, and returns its namespace."""
     clone = replace(reader.namespace, name=reader.variables["CLONE"])
     reader.follow(PAGE, PREPARE_CLONE)
@@ -214,7 +209,7 @@ def prepare_clone(reader: Reader) -> Namespace:
     return clone
 
 
-def copy_orders_from_a_clone(reader: Reader) -> Namespace:
+def copy_orders_from_a_clone(reader):
     original, clone = reader.namespace, prepare_clone(reader)
     reader.fail(PAGE, CREATE_CLONE, PODS="2")  # there is no second snapshot
     assert clone.get("statefulsets")["items"] == []
@@ -233,7 +228,7 @@ def copy_orders_from_a_clone(reader: Reader) -> Namespace:
     return clone
 
 
-def rename_the_node_and_delete(reader: Reader, clone: Namespace) -> None:
+def rename_the_node_and_delete(reader, clone):
     original, names = reader.namespace, {"NAMESPACE": clone.name, "STATEFULSET": "couchdb"}
     # With OnDelete, only the page's block restarts the pod, although it is the only one.
     host = f"couchdb-0.couchdb.{clone.name}.svc"
@@ -256,9 +251,7 @@ def rename_the_node_and_delete(reader: Reader, clone: Namespace) -> None:
 @pytest.mark.runs(PAGE, VERIFY, "kubectl create -f", REPLACE_PVCS, ADOPT, FORGET_CHECKPOINTS)
 @pytest.mark.runs(PAGE, START_AFTER_UNDO, PREPARE_CLONE, CREATE_CLONE, WAIT_FOR_JOB)
 @pytest.mark.runs(PAGE, PRINT_PASSWORD, ALLOW_COPY, ADOPT_NAMES, DELETE_CLONE)
-def test_a_deleted_database_returns_with_a_restore_and_from_a_clone(
-    reader: Reader, cluster: ClusterRelease
-) -> None:
+def test_a_deleted_database_returns_with_a_restore_and_from_a_clone(reader, cluster):
     namespace = reader.namespace
     cluster.succeed(*cluster.installation("replicas=1"))
     write_orders(reader)
@@ -274,7 +267,7 @@ def test_a_deleted_database_returns_with_a_restore_and_from_a_clone(
     rename_the_node_and_delete(reader, copy_orders_from_a_clone(reader))
 
 
-def rename_the_release(reader: Reader) -> None:
+def rename_the_release(reader):
     namespace = reader.namespace
     assert "still uses PVC" in reader.fail(PAGE, ATTACH)
     reader.follow(PAGE, COPY_CREDENTIALS, UNINSTALL)
@@ -289,8 +282,8 @@ def rename_the_release(reader: Reader) -> None:
 @pytest.mark.runs(PAGE, SAVE_FILES, SAVE_HANDLES, COPY_CREDENTIALS, UNINSTALL, ATTACH)
 @pytest.mark.runs(PAGE, CREATE_NAMESPACE, IMPORT, "helm install")
 def test_documents_password_and_uuid_survive_a_rename_and_the_loss_of_the_namespace(
-    reader: Reader, cluster: ClusterRelease
-) -> None:
+    reader, cluster
+):
     namespace = reader.namespace
     cluster.succeed(*cluster.installation("replicas=1"))
     write_orders(reader)
@@ -312,9 +305,7 @@ def test_documents_password_and_uuid_survive_a_rename_and_the_loss_of_the_namesp
 
 
 @pytest.mark.runs(PAGE, CREATE_NAMESPACE, ATTACH_SURVIVORS, "helm install")
-def test_a_volume_that_has_survived_its_namespace_has_more_than_the_backup(
-    reader: Reader, cluster: ClusterRelease
-) -> None:
+def test_a_volume_that_has_survived_its_namespace_has_more_than_the_backup(reader, cluster):
     namespace = reader.namespace
     cluster.succeed(*cluster.installation("replicas=1"))
     write_orders(reader)
@@ -333,7 +324,7 @@ def test_a_volume_that_has_survived_its_namespace_has_more_than_the_backup(
     assert namespace.ask(POD, "/archive/later")["_id"] == "later"
 
 
-def install_with_index_pvc(namespace: Namespace) -> None:
+def install_with_index_pvc(namespace):
     """Applies an example with one pod, whose first PVC is for the view indexes."""
     namespace.create_credentials()
     ini = namespace.get("configmap", "couchdb-uuid")["data"]["uuid.ini"]
@@ -348,7 +339,7 @@ def install_with_index_pvc(namespace: Namespace) -> None:
 
 
 @pytest.mark.runs(PAGE, WITHOUT_HELM)
-def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> None:
+def test_a_restore_without_helm_discards_the_newer_indexes(reader):
     namespace, pod = reader.namespace, "couchdb-0"
     reader.variables["STATEFULSET"] = "couchdb"
     install_with_index_pvc(namespace)
@@ -356,7 +347,7 @@ def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> No
     index = {"index": {"fields": ["day"]}, "ddoc": "days", "name": "all"}
     namespace.ask(pod, "/archive/_index", "POST", index)
 
-    def archive_and_query(day: str) -> list[str]:
+    def archive_and_query(day):
         namespace.ask(pod, "/archive/_bulk_docs", "POST", {"docs": [{"day": day}] * 10})
         rows = namespace.ask(pod, "/archive/_design/days/_view/all?reduce=false")["rows"]
         return [row["key"][0] for row in rows]
@@ -378,7 +369,7 @@ def test_a_restore_without_helm_discards_the_newer_indexes(reader: Reader) -> No
 
 
 @pytest.mark.runs(PROBLEMS, SCALE_WITH_HELM)
-def test_one_snapshot_for_all_pods_of_a_release(reader: Reader, cluster: ClusterRelease) -> None:
+def test_one_snapshot_for_all_pods_of_a_release(reader, cluster):
     """Follows ``volume_duplicated`` in problems.md, which must leave Helm 4 without a conflict."""
     namespace, second = reader.namespace, "db-couchdb-1"
     cluster.succeed(*cluster.installation("replicas=2"))

@@ -8,7 +8,6 @@ import base64
 import os
 import re
 import subprocess
-from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +17,6 @@ import pytest
 
 from tests.support.cluster.kubectl import GET, LOG_IN, Namespace
 from tests.support.manifests.examples import ROOT
-from tests.support.manifests.helm import ClusterRelease
 from tests.support.pages.blocks import block_of
 from tests.support.pages.guide_reader import cluster_shell, run_block
 
@@ -54,7 +52,7 @@ class Operator:
     namespace: Namespace
     folder: Path
 
-    def paste(self, *starts: str, **variables: str) -> str:
+    def paste(self, *starts, **variables):
         """Runs blocks in one shell, so that they share their variables."""
         commands = "".join(block_of(ROOT / PAGE, start) for start in (DEFINE_CURL_AS, *starts))
         output = cluster_shell(self.namespace).paste(commands, **variables).check()
@@ -62,7 +60,7 @@ class Operator:
         return output
 
     @contextmanager
-    def forwarding(self, pod: str = FIRST) -> Iterator[str]:
+    def forwarding(self, pod=FIRST):
         """Runs the port forward, as the second terminal does. Yields the value for ``ADMIN``."""
         words = block_of(ROOT / PAGE, FORWARD).replace(FIRST, pod).split()
         words.append(f"--namespace={self.namespace.name}")
@@ -74,7 +72,7 @@ class Operator:
             finally:
                 forward.terminate()
 
-    def paste_with_failing(self, program: str, *starts: str, **variables: str) -> None:
+    def paste_with_failing(self, program, *starts, **variables):
         """Runs blocks while a program fails, and asserts that they change nothing."""
         fake = self.folder / program / program
         fake.parent.mkdir(exist_ok=True)
@@ -85,7 +83,7 @@ class Operator:
             self.paste(*starts, PATH=f"{fake.parent}:{os.environ['PATH']}", **variables)
         assert self.state() == before
 
-    def state(self) -> list[object]:
+    def state(self):
         """Returns everything that a procedure can change."""
         objects = self.namespace.get("secrets,configmaps,pods")["items"]
         return [
@@ -94,28 +92,28 @@ class Operator:
             [self.namespace.ask(pod, "/_node/_local/_config") for pod in PODS],
         ]
 
-    def secret(self, key: str) -> str:
+    def secret(self, key):
         return base64.b64decode(self.namespace.get("secret", "db-couchdb")["data"][key]).decode()
 
-    def accepting(self, header: str) -> list[str]:
+    def accepting(self, header):
         """Returns the pods through which a request with this header can read the order."""
         ask = self.namespace.bash
         return [pod for pod in PODS if '"items":7' in ask(pod, GET, "5984", "/shop/order", header)]
 
-    def verify(self) -> None:
+    def verify(self):
         assert "Application databases: 1." in self.paste(VERIFY)
         assert self.accepting(basic(f"admin:{self.secret('COUCHDB_PASSWORD')}")) == [*PODS]
 
 
-def is_of_job(obj: dict[str, dict[str, dict[str, str]]]) -> bool:
+def is_of_job(obj):
     return "job-name" in obj["metadata"].get("labels", {})
 
 
-def basic(credentials: str) -> str:
+def basic(credentials):
     return f"Authorization: Basic {base64.b64encode(credentials.encode()).decode()}"
 
 
-def change_the_password(operator: Operator) -> None:
+def change_the_password(operator):
     previous = operator.secret("COUCHDB_PASSWORD")
     operator.paste_with_failing("openssl", NEW_PASSWORD)
     operator.paste(NEW_PASSWORD)  # a second paste must not overwrite the password in use
@@ -129,7 +127,7 @@ def change_the_password(operator: Operator) -> None:
     assert operator.accepting(basic(f"admin:{previous}")) == []
 
 
-def add_and_delete_an_administrator(operator: Operator) -> None:
+def add_and_delete_an_administrator(operator):
     """Helm also shows here that it accepts the StatefulSet after `kubectl rollout restart`."""
     with operator.forwarding() as admin:
         operator.paste_with_failing("curl", ADD_ALICE, KEEP_ALICE, ADMIN=admin)
@@ -143,7 +141,7 @@ def add_and_delete_an_administrator(operator: Operator) -> None:
     assert operator.accepting(basic(ALICE)) == []
 
 
-def change_the_session_secret(operator: Operator) -> None:
+def change_the_session_secret(operator):
     session = (
         "Cookie: " + re.findall(r"AuthSession=[^;]+", operator.namespace.bash(FIRST, LOG_IN))[0]
     )
@@ -158,7 +156,7 @@ def change_the_session_secret(operator: Operator) -> None:
     operator.namespace.assert_sessions_work(*PODS)
 
 
-def change_the_uuid(operator: Operator) -> str:
+def change_the_uuid(operator):
     """Returns the new UUID."""
     previous = operator.namespace.ask(FIRST, "/")["uuid"]
     with operator.forwarding() as admin:
@@ -170,7 +168,7 @@ def change_the_uuid(operator: Operator) -> str:
     return str(uuid)
 
 
-def set_the_password_on_each_node(operator: Operator) -> None:
+def set_the_password_on_each_node(operator):
     """Leaving out the restart has the same effect as a ``local.d`` that survives it."""
     previous = operator.secret("COUCHDB_PASSWORD")
     operator.paste(NEW_PASSWORD)
@@ -182,7 +180,7 @@ def set_the_password_on_each_node(operator: Operator) -> None:
     operator.verify()
 
 
-def change_the_cookie(operator: Operator) -> None:
+def change_the_cookie(operator):
     previous = operator.secret("COUCHDB_ERLANG_COOKIE")
     operator.paste(NEW_COOKIE)
     operator.verify()
@@ -190,7 +188,7 @@ def change_the_cookie(operator: Operator) -> None:
     assert cookies == {operator.secret("COUCHDB_ERLANG_COOKIE") + "\n"} != {previous + "\n"}
 
 
-def lose_the_secret(operator: Operator) -> None:
+def lose_the_secret(operator):
     namespace = operator.namespace
     values, uids = namespace.get("secret", "db-couchdb")["data"], namespace.uids(*PODS)
     with pytest.raises(CalledProcessError):  # the Secret still exists
@@ -217,7 +215,7 @@ def lose_the_secret(operator: Operator) -> None:
 )
 @pytest.mark.runs(PAGE, DEFINE_CURL_AS, ADD_ALICE, KEEP_ALICE, DELETE_ALICE, FORGET_ALICE)
 @pytest.mark.runs(PAGE, NEW_UUID, RECOVER_SECRET, REPLACE_SECRET, SET_PASSWORD)
-def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease, tmp_path: Path) -> None:
+def test_the_whole_page(namespace, cluster, tmp_path):
     cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))
     assert namespace.ask(FIRST, "/shop", "PUT")["ok"]
     assert namespace.ask(FIRST, "/shop/order", "PUT", {"items": 7})["ok"]

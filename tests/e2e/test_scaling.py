@@ -5,23 +5,23 @@ upgrades that fail and are rolled back.
 """
 
 from tests.support.cluster.clients import writing_client
-from tests.support.cluster.kubectl import Namespace, statefulset_patch
-from tests.support.manifests.helm import TIMED_OUT, Release, assert_failed
+from tests.support.cluster.kubectl import statefulset_patch
+from tests.support.manifests.helm import TIMED_OUT, assert_failed
 
 FIRST = "db-couchdb-0"
 
 
-def install(namespace: Namespace, release: Release) -> None:
+def install(namespace, release):
     """Installs three nodes."""
     installed = release.install("--set=couchdiscover.rebalance=false")
     assert installed.returncode == 0, installed.stdout
 
 
-def replicas(namespace: Namespace) -> int:
+def replicas(namespace):
     return int(namespace.get("statefulset", "db-couchdb")["spec"]["replicas"])
 
 
-def test_up_down_and_up_with_helm(namespace: Namespace, release: Release) -> None:
+def test_up_down_and_up_with_helm(namespace, release):
     install(namespace, release)
     assert release.install().returncode == 0
     with writing_client(namespace, FIRST, "db-svc-couchdb"):
@@ -33,7 +33,7 @@ def test_up_down_and_up_with_helm(namespace: Namespace, release: Release) -> Non
                 namespace.kubectl("delete", "pvc", *pvcs)
 
 
-def test_up_down_and_up_from_outside(namespace: Namespace) -> None:
+def test_up_down_and_up_from_outside(namespace):
     """The pods return with their old volumes."""
     namespace.create_credentials()
     assert namespace.run_job(statefulset_patch("Parallel")).succeeded
@@ -45,9 +45,7 @@ def test_up_down_and_up_from_outside(namespace: Namespace) -> None:
             namespace.assert_data_on("couchdb-0", size)
 
 
-def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
-    namespace: Namespace, release: Release
-) -> None:
+def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(namespace, release):
     install(namespace, release)
     release.resize(4)
     with writing_client(namespace, FIRST, "db-svc-couchdb"):
@@ -61,16 +59,14 @@ def test_a_rollback_continues_a_drain_for_which_helm_has_not_waited(
         namespace.assert_data_on(FIRST, 3)
 
 
-def test_a_release_of_couchdb_that_would_hide_data(namespace: Namespace, release: Release) -> None:
+def test_a_release_of_couchdb_that_would_hide_data(namespace, release):
     install(namespace, release)
     refused = release.upgrade("--set=couchdb.image.tag=3.3.3")
     assert_failed(refused, "Going back could lose all documents")
     assert ":3.3.3" not in namespace.kubectl("get", "statefulset", "db-couchdb", "--output=yaml")
 
 
-def test_a_scale_up_that_fails_halfway_is_rolled_back(
-    namespace: Namespace, release: Release
-) -> None:
+def test_a_scale_up_that_fails_halfway_is_rolled_back(namespace, release):
     """The fifth pod gets no volume. The seed list of the official chart still makes it a member."""
     install(namespace, release)
     assert release.install().returncode == 0
@@ -82,7 +78,7 @@ def test_a_scale_up_that_fails_halfway_is_rolled_back(
         namespace.assert_data_on(FIRST, 3)
 
 
-def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Release) -> None:
+def test_pods_that_never_started_need_no_drain(namespace, release):
     """The failed installation also makes the next try an upgrade, which must form the cluster."""
     namespace.kubectl("create", "quota", "three", "--hard=persistentvolumeclaims=3")
     values = ["--set=couchdiscover.rebalance=false"]
@@ -94,7 +90,7 @@ def test_pods_that_never_started_need_no_drain(namespace: Namespace, release: Re
     namespace.assert_data_on(FIRST, 3)
 
 
-def test_a_rollback_and_the_pvcs(namespace: Namespace, release: Release) -> None:
+def test_a_rollback_and_the_pvcs(namespace, release):
     """One scale-down with data, and what happens to the PVCs."""
     installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
     assert installed.returncode == 0, installed.stdout

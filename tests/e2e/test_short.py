@@ -7,14 +7,14 @@
 import pytest
 
 from tests.support.cluster.clients import reaches, writing_client
-from tests.support.cluster.kubectl import Json, Namespace, json_output, patch, statefulset_patch
-from tests.support.manifests.helm import ClusterRelease, Release, assert_failed
+from tests.support.cluster.kubectl import json_output, patch, statefulset_patch
+from tests.support.manifests.helm import assert_failed
 
 FIRST = "db-couchdb-0"
 CHART_PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
 
 
-def assert_one_cluster(namespace: Namespace, size: int) -> None:
+def assert_one_cluster(namespace, size):
     """Asserts that a document which is written through the last node can be read through all."""
     namespace.assert_ready(size)
     *others, last = namespace.pods()
@@ -26,7 +26,7 @@ def assert_one_cluster(namespace: Namespace, size: int) -> None:
     assert namespace.restarts() == {}
 
 
-def test_the_job(namespace: Namespace) -> None:
+def test_the_job(namespace):
     """As in the guide: one ``kubectl apply`` creates credentials, pods and the Job."""
     first = namespace.run_job(statefulset_patch("Parallel"))
     first.expect(0)
@@ -44,7 +44,7 @@ def test_the_job(namespace: Namespace) -> None:
     namespace.apply("job", json_output("couchdiscover"), statefulset_patch("Parallel", 4))
 
 
-def test_from_outside_the_cluster(namespace: Namespace) -> None:
+def test_from_outside_the_cluster(namespace):
     """Without the Job. The new pod gets no data, so it needs no drain."""
     namespace.create_credentials()
     namespace.apply(
@@ -68,7 +68,7 @@ def test_from_outside_the_cluster(namespace: Namespace) -> None:
     assert_one_cluster(namespace, 3)
 
 
-def test_the_chart(namespace: Namespace, cluster: ClusterRelease, strict: str) -> None:
+def test_the_chart(namespace, cluster, strict):
     """The life of one release in a strict namespace. Each step needs the cluster that the step
     before has left, and an installation takes minutes. So the steps are not separate tests."""
     values = [strict, "couchdiscover.rebalance=false", "config.chttpd.require_valid_user=true"]
@@ -87,19 +87,17 @@ def test_the_chart(namespace: Namespace, cluster: ClusterRelease, strict: str) -
     namespace.assert_sessions_work(*CHART_PODS)
 
 
-def secret_and_uuid(namespace: Namespace) -> tuple[Json, str]:
+def secret_and_uuid(namespace):
     return namespace.get("secret", "db-couchdb")["data"], namespace.ask(FIRST, "/")["uuid"]
 
 
-def install_with_a_database(
-    namespace: Namespace, cluster: ClusterRelease, values: list[str]
-) -> None:
+def install_with_a_database(namespace, cluster, values):
     cluster.succeed(*cluster.installation(*values, "databases={shop}", "--wait-for-jobs"))
     assert namespace.ask("db-couchdb-2", "/shop")["doc_count"] == 0
     assert "Verified" in cluster.succeed("test", "db", "--logs")
 
 
-def scale_up_behind_network_policies(namespace: Namespace, cluster: ClusterRelease) -> None:
+def scale_up_behind_network_policies(namespace, cluster):
     with writing_client(namespace, FIRST, "db-couchdb", ["early"]):
         cluster.upgrade("replicas=4")
         # Not even the client may reach the Erlang ports. So the policies are enforced.
@@ -107,7 +105,7 @@ def scale_up_behind_network_policies(namespace: Namespace, cluster: ClusterRelea
         assert not reaches(namespace, FIRST, 4369)
 
 
-def scale_down_while_a_client_writes(namespace: Namespace, cluster: ClusterRelease) -> None:
+def scale_down_while_a_client_writes(namespace, cluster):
     assert namespace.ask(FIRST, "/everywhere?q=4", "PUT")["ok"]
     with writing_client(namespace, FIRST, "db-couchdb") as statuses:
         cluster.upgrade("replicas=3")
@@ -115,16 +113,14 @@ def scale_down_while_a_client_writes(namespace: Namespace, cluster: ClusterRelea
     namespace.assert_data_on(FIRST, 3)
 
 
-def assert_the_hook_reports_the_drain(namespace: Namespace) -> None:
+def assert_the_hook_reports_the_drain(namespace):
     log = namespace.kubectl("logs", "job/db-couchdiscover-before")
     assert "Restarted CouchDB on db-couchdb-3" in log
     last_line = namespace.wait_for_job("db-couchdiscover-before").message
     assert "prune` for these unused PVCs: data-db-couchdb-3." in last_line
 
 
-def install_again_on_the_old_volumes(
-    namespace: Namespace, cluster: ClusterRelease, values: list[str]
-) -> None:
+def install_again_on_the_old_volumes(namespace, cluster, values):
     """The chart refuses this until the PVC of the removed pod is deleted."""
     documents = namespace.ask(FIRST, "/orders")["doc_count"]
     cluster.succeed("uninstall", "db")
@@ -137,7 +133,7 @@ def install_again_on_the_old_volumes(
     assert namespace.ask("db-couchdb-2", "/orders")["doc_count"] >= documents > 0
 
 
-def test_a_parent_chart(namespace: Namespace, release: Release) -> None:
+def test_a_parent_chart(namespace, release):
     """``test_scaling.py`` also moves data with it."""
     installed = release.install("--set=couchdiscover.rebalance=false", "--wait")
     assert installed.returncode == 0, installed.stdout
@@ -151,7 +147,7 @@ def test_a_parent_chart(namespace: Namespace, release: Release) -> None:
 
 
 @pytest.mark.parametrize("example", ["initcontainer", "poststart"])
-def test_pods_that_join_by_themselves(namespace: Namespace, example: str) -> None:
+def test_pods_that_join_by_themselves(namespace, example):
     namespace.create_credentials()
     namespace.apply(example, statefulset_patch("Parallel"))
     namespace.wait_for_rollout()
@@ -163,7 +159,7 @@ def test_pods_that_join_by_themselves(namespace: Namespace, example: str) -> Non
     assert_one_cluster(namespace, 4)
 
 
-def test_the_image_contains_nothing_of_the_demo(namespace: Namespace) -> None:
+def test_the_image_contains_nothing_of_the_demo(namespace):
     script = (
         "import json; from importlib.util import find_spec; "
         "names = ['couchdiscover.cli', 'couchdiscover_sandbox', 'rattler']; "

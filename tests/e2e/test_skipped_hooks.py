@@ -6,17 +6,14 @@ Helm shows: the numbers of revisions, the stored hooks of a rollback, and the un
 
 import base64
 import subprocess
-from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
 
-from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
-from tests.support.manifests.helm import ClusterRelease, assert_failed, program
+from tests.support.manifests.helm import assert_failed, program
 from tests.support.pages.guide_reader import run_block
 from tests.support.waiting import wait_until
 
@@ -27,10 +24,10 @@ RUN_ALL = "kubectl delete configmap"
 
 
 @contextmanager
-def running_only(namespace: Namespace, *suffixes: str) -> Iterator[None]:
+def running_only(namespace, *suffixes):
     """Asserts that the block starts exactly the Jobs whose names end with these words."""
 
-    def jobs() -> dict[str, str]:
+    def jobs():
         found = (job["metadata"] for job in namespace.get("jobs")["items"])
         return {job["uid"]: job["name"].removeprefix("db-couchdiscover-") for job in found}
 
@@ -46,12 +43,7 @@ def running_only(namespace: Namespace, *suffixes: str) -> Iterator[None]:
         pytest.param(HELM, id="helm4", marks=pytest.mark.runs(PAGE, RUN_ALL)),
     ],
 )
-def test_only_jobs_with_work_run(
-    namespace: Namespace,
-    cluster: ClusterRelease,
-    version: PackageSet,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_only_jobs_with_work_run(namespace, cluster, version, monkeypatch):
     cluster = replace(cluster, version=version)
     command = cluster.installation("replicas=1")
     with running_only(namespace, "secrets"):
@@ -87,9 +79,7 @@ def test_only_jobs_with_work_run(
     assert RECEIPT not in namespace.kubectl("get", "configmaps")
 
 
-def test_all_jobs_run_after_helm_was_killed_during_a_drain(
-    namespace: Namespace, cluster: ClusterRelease
-) -> None:
+def test_all_jobs_run_after_helm_was_killed_during_a_drain(namespace, cluster):
     """People then delete the Secret of the pending revision, so its number is used again."""
     command = cluster.installation("replicas=2")
     cluster.succeed(*command)

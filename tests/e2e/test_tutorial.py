@@ -6,14 +6,12 @@ first step, because the test already has a cluster, the images and the program.
 
 import re
 import shlex
-from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import ROOT
-from tests.support.manifests.helm import ClusterRelease, options_for
+from tests.support.manifests.helm import options_for
 from tests.support.pages.blocks import block_of
 from tests.support.pages.terminal import Terminal
 
@@ -34,7 +32,7 @@ class Block(NamedTuple):
     shown: str
 
 
-def blocks_of(page: str) -> list[Block]:
+def blocks_of(page):
     """Returns the blocks to run. Raises AssertionError if one of them shows no output."""
     text = page.partition(FIRST_TESTED_STEP)[2]
     pairs = re.findall(r"```sh\n([^`]*)```\n\n```text\n(.*?)```", text, re.DOTALL)
@@ -42,7 +40,7 @@ def blocks_of(page: str) -> list[Block]:
     return [Block(*pair) for pair in pairs]
 
 
-def missing_output(shown: str, printed: str) -> str | None:
+def missing_output(shown, printed):
     """Returns the first piece of ``shown`` that was not printed in this order, or None."""
     rest = " ".join(printed.split())
     for line in shown.splitlines():
@@ -54,7 +52,7 @@ def missing_output(shown: str, printed: str) -> str | None:
     return None
 
 
-def test_output_that_differs_from_the_page_is_noticed() -> None:
+def test_output_that_differs_from_the_page_is_noticed():
     shown = "POD  READY  STATUS   CONNECTED  K8S NODE\n…\n… Verified: 3 nodes …"
     printed = "POD READY STATUS CONNECTED\ncouchdb-0\n12:00 Verified: 3 nodes and 12 copies."
     assert missing_output(shown, printed) is None
@@ -75,9 +73,7 @@ def test_output_that_differs_from_the_page_is_noticed() -> None:
     "kill",
 )
 @pytest.mark.timeout(1800)
-def test_each_step_prints_what_the_page_shows(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path
-) -> None:
+def test_each_step_prints_what_the_page_shows(namespace, cluster, tmp_path):
     terminal = Terminal(namespace, tmp_path)
     terminal.install_helm_and_couchdiscover()
     blocks = blocks_of((ROOT / PAGE).read_text())

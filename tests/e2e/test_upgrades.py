@@ -9,9 +9,8 @@ from subprocess import CalledProcessError
 
 import pytest
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import OUR_IMAGE, ROOT
-from tests.support.manifests.helm import CLUSTER_CHART, ClusterRelease, assert_failed
+from tests.support.manifests.helm import CLUSTER_CHART, assert_failed
 from tests.support.pages.guide_reader import run_block
 from tests.support.waiting import wait_until
 
@@ -40,11 +39,11 @@ STATEFULSET = "statefulset/db-couchdb"
 SETTINGS = ("couchdb/write_xxhash_checksums", "chttpd_auth/upgrade_hash_on_auth")
 
 
-def paste(namespace: Namespace, start: str, **variables: str) -> None:
+def paste(namespace, start, **variables):
     print(run_block(namespace, ROOT / PAGE, start, **variables))
 
 
-def assert_serves(namespace: Namespace, image: str) -> None:
+def assert_serves(namespace, image):
     """Verifies the cluster as the page says, and reads the order through each pod."""
     paste(namespace, VERIFY)
     for pod in PODS:
@@ -52,12 +51,12 @@ def assert_serves(namespace: Namespace, image: str) -> None:
         assert namespace.ask(pod, "/shop/order")["items"] == 7
 
 
-def count_settings(namespace: Namespace) -> int:
+def count_settings(namespace):
     paths = [f"/_node/_local/_config/{setting}" for setting in SETTINGS]
     return sum(namespace.ask(pod, path) == "false" for pod in PODS for path in paths)
 
 
-def upgrade_from_33(namespace: Namespace, new: str) -> None:
+def upgrade_from_33(namespace, new):
     paste(namespace, UPGRADE_FROM_33, NEW_IMAGE=new)
     assert count_settings(namespace) == len(PODS) * len(SETTINGS)
     paste(namespace, REMOVE_SETTINGS)
@@ -65,7 +64,7 @@ def upgrade_from_33(namespace: Namespace, new: str) -> None:
     assert_serves(namespace, new)
 
 
-def recover_from_a_rollback(namespace: Namespace, cluster: ClusterRelease, new: str) -> None:
+def recover_from_a_rollback(namespace, cluster, new):
     """A missing image keeps the last pod Pending, as a real 3.3 would.
 
     Like ``kubectl rollout undo``, ``kubectl set image`` makes kubectl the owner of the field.
@@ -87,7 +86,7 @@ def recover_from_a_rollback(namespace: Namespace, cluster: ClusterRelease, new: 
     assert_serves(namespace, new)
 
 
-def go_back(namespace: Namespace, cluster: ClusterRelease, old: str, new: str) -> None:
+def go_back(namespace, cluster, old, new):
     with pytest.raises(CalledProcessError):  # the hook refuses, so no pod needs this image
         paste(namespace, GO_BACK, OLD_IMAGE="localhost/missing:3.3.3")
     assert "Going back could lose" in namespace.kubectl("logs", "job/db-couchdiscover-before")
@@ -106,7 +105,7 @@ def go_back(namespace: Namespace, cluster: ClusterRelease, old: str, new: str) -
 @pytest.mark.timeout(2400)
 @pytest.mark.runs(PAGE, UPGRADE, UPGRADE_FROM_33, VERIFY, REMOVE_SETTINGS, STOP_PODS, GO_FORWARD)
 @pytest.mark.runs(PAGE, GO_BACK, END_A_HANGING_ROLLOUT, UPGRADE_THE_CHART)
-def test_the_whole_page(namespace: Namespace, cluster: ClusterRelease) -> None:
+def test_the_whole_page(namespace, cluster):
     old, new = cluster.couchdb_image, namespace.images[f"{OUR_IMAGE}/couchdb"]
     cluster.succeed(*cluster.installation("replicas=2", CHEAP_HASHES))
     assert namespace.ask(FIRST, "/shop", "PUT")["ok"]

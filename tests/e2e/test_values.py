@@ -8,16 +8,14 @@ import shlex
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 import yaml
 
 from tests.support.cluster.clients import reaches, writing_client
-from tests.support.cluster.kubectl import GET, Namespace
+from tests.support.cluster.kubectl import GET
 from tests.support.manifests.helm import (
     CLUSTER_CHART,
-    ClusterRelease,
     assert_failed,
     example_values,
     options_for,
@@ -34,19 +32,19 @@ UUID = "0123456789abcdef" * 2
 GITOPS = "docs/how-to/gitops.md"
 
 
-def write_notes(namespace: Namespace, database: str) -> None:
+def write_notes(namespace, database):
     design = {"_id": "_design/app", "views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
     documents = [design, *({"_id": f"note{number}"} for number in range(20))]
     rows = namespace.ask(FIRST, f"/{database}/_bulk_docs", "POST", {"docs": documents})
     assert all(row["ok"] for row in rows)
 
 
-def assert_notes(namespace: Namespace, database: str) -> None:
+def assert_notes(namespace, database):
     for pod in PODS:
         assert len(namespace.ask(pod, f"/{database}/_design/app/_view/all")["rows"]) == 20
 
 
-def test_one_node_for_notes_becomes_three(namespace: Namespace, cluster: ClusterRelease) -> None:
+def test_one_node_for_notes_becomes_three(namespace, cluster):
     namespace.create_secret("notes-admin", "username", "password")
     secret = namespace.get("secret", "notes-admin")
     cluster.succeed(*cluster.installation(example_values("notes"), "--wait-for-jobs"))
@@ -63,11 +61,11 @@ def test_one_node_for_notes_becomes_three(namespace: Namespace, cluster: Cluster
     assert namespace.get("secret", "notes-admin") == secret
 
 
-def test_a_secret_from_a_vault_and_metrics(namespace: Namespace, cluster: ClusterRelease) -> None:
+def test_a_secret_from_a_vault_and_metrics(namespace, cluster):
     """The Secret comes while the first hook waits. Then CouchDB is killed."""
     keys = ["login", "password", "sessions", "cookie"]
 
-    def hook_waits() -> bool:
+    def hook_waits():
         time.sleep(1)
         with suppress(AssertionError):  # the hook has not started yet
             return "Secret from-vault" in namespace.kubectl("logs", "job/db-couchdiscover-secrets")
@@ -93,7 +91,7 @@ def test_a_secret_from_a_vault_and_metrics(namespace: Namespace, cluster: Cluste
 
 
 @pytest.mark.runs(GITOPS, "size=3")
-def test_without_hooks(namespace: Namespace, cluster: ClusterRelease, tmp_path: Path) -> None:
+def test_without_hooks(namespace, cluster, tmp_path):
     namespace.create_secret("couchdb-admin", *KEYS)
     values = [example_values("no-hooks"), "--no-hooks", f"config.couchdb.uuid={UUID}", "replicas=4"]
     objects = render(CLUSTER_CHART, *values, *cluster.values, namespace=namespace.name)
@@ -116,7 +114,7 @@ def test_without_hooks(namespace: Namespace, cluster: ClusterRelease, tmp_path: 
     assert_notes(namespace, "orders")
 
 
-def test_data_in_a_subfolder(namespace: Namespace, cluster: ClusterRelease) -> None:
+def test_data_in_a_subfolder(namespace, cluster):
     """With a sidecar that reads the volume, and an initContainer that writes to it."""
     extra = {
         "image": cluster.couchdb_image,

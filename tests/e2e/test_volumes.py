@@ -5,14 +5,9 @@
 
 import json
 import re
-from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-
-from tests.support.cluster.kubectl import Namespace
-from tests.support.manifests.helm import ClusterRelease
-from tests.support.pages.guide_reader import Reader
 
 PAGE = "docs/how-to/volumes.md"
 LIST = "couchdiscover volume list"
@@ -31,32 +26,32 @@ FIRST, POD, LAST = "db-couchdb-0", "db-couchdb-1", "db-couchdb-3"
 DOCUMENTS = 200
 
 
-def install_with_orders(namespace: Namespace, cluster: ClusterRelease, *values: str) -> None:
+def install_with_orders(namespace, cluster, *values):
     cluster.succeed(*cluster.installation(*values))
     write(namespace, "/orders")
 
 
-def write(namespace: Namespace, database: str, options: str = "") -> None:
+def write(namespace, database, options=""):
     assert namespace.ask(FIRST, database + options, "PUT")["ok"]
     namespace.ask(FIRST, f"{database}/_bulk_docs?w=3", "POST", {"docs": [{}] * DOCUMENTS})
 
 
-def count(namespace: Namespace, database: str) -> int:
+def count(namespace, database):
     return len(namespace.ask(FIRST, f"{database}/_all_docs")["rows"])
 
 
-def volume_of(namespace: Namespace, pod: str) -> str:
+def volume_of(namespace, pod):
     return str(namespace.get("pvc", f"data-{pod}")["spec"]["volumeName"])
 
 
-def policy_of(namespace: Namespace, volume: str) -> str:
+def policy_of(namespace, volume):
     """Returns a volume's reclaim policy. One that is gone must have had the policy Delete."""
     field = "--output=jsonpath={.spec.persistentVolumeReclaimPolicy}"
     return namespace.kubectl("get", "pv", volume, "--ignore-not-found", field) or "Delete"
 
 
 @contextmanager
-def second_class(namespace: Namespace) -> Iterator[str]:
+def second_class(namespace):
     """Copies the default StorageClass. If it has no provisioner, each machine gives up a volume."""
     name, default = namespace.name, namespace.get("storageclass")["items"][0]
     namespace.kubectl(
@@ -75,9 +70,7 @@ def second_class(namespace: Namespace) -> Iterator[str]:
 
 
 @pytest.mark.runs(PAGE, LIST, REPLACE, REPLACE_ANYWAY, ATTACH, DISK)
-def test_a_volume_is_replaced_and_brought_back(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_a_volume_is_replaced_and_brought_back(namespace, cluster, reader):
     install_with_orders(namespace, cluster)
     write(namespace, "/single", "?n=1&q=3")
     old, reader.variables["POD"] = volume_of(namespace, POD), POD
@@ -98,9 +91,7 @@ def test_a_volume_is_replaced_and_brought_back(
 
 
 @pytest.mark.runs(PAGE, ENLARGE, RECREATE, REPLACE, ATTACH, START, DESTROY)
-def test_a_pod_moves_to_a_larger_volume_of_another_class_and_back(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_a_pod_moves_to_a_larger_volume_of_another_class_and_back(namespace, cluster, reader):
     install_with_orders(namespace, cluster)
     old, pods = volume_of(namespace, POD), namespace.uids(FIRST, POD)
     smaller = json.dumps({"spec": {"capacity": {"storage": "10Gi"}}})
@@ -128,9 +119,7 @@ def test_a_pod_moves_to_a_larger_volume_of_another_class_and_back(
 
 
 @pytest.mark.runs(PAGE, LIST, START)
-def test_three_deleted_pvcs_are_rescued(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_three_deleted_pvcs_are_rescued(namespace, cluster, reader):
     install_with_orders(namespace, cluster)
     write(namespace, "/single", "?n=1&q=3")
     pods = [f"db-couchdb-{number}" for number in range(3)]
@@ -150,9 +139,7 @@ def test_three_deleted_pvcs_are_rescued(
 
 
 @pytest.mark.runs(PAGE, PRUNE, PRUNE_ALL, REMOVE)
-def test_only_a_pvc_that_the_drain_hook_has_emptied_is_pruned(
-    namespace: Namespace, cluster: ClusterRelease, reader: Reader
-) -> None:
+def test_only_a_pvc_that_the_drain_hook_has_emptied_is_pruned(namespace, cluster, reader):
     install_with_orders(namespace, cluster, "replicas=4")
     old = volume_of(namespace, LAST)
     cluster.upgrade("replicas=3")

@@ -5,12 +5,10 @@ the cluster has changed.
 """
 
 import shutil
-from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import EXAMPLES
 from tests.support.pages.example_copies import copy_example, copy_for_workflow
 from tests.support.pages.terminal import Terminal
@@ -23,7 +21,7 @@ UNINSTALL = "kubectl delete -k"
 
 
 @pytest.mark.runs(PAGE, INSTALL, "kubectl rollout status", AGAIN, UNINSTALL, "kubectl get")
-def test_the_job_also_after_a_scale_up(namespace: Namespace, tmp_path: Path) -> None:
+def test_the_job_also_after_a_scale_up(namespace, tmp_path):
     terminal = Terminal(namespace, tmp_path)
     terminal.install_helm_and_couchdiscover()
     copy_example("job", terminal.folder)
@@ -57,8 +55,8 @@ def test_the_job_also_after_a_scale_up(namespace: Namespace, tmp_path: Path) -> 
 
 
 @pytest.mark.runs(PAGE, CREATE_SECRET)
-def test_own_credentials_are_not_replaced(namespace: Namespace, tmp_path: Path) -> None:
-    def versions() -> list[str]:
+def test_own_credentials_are_not_replaced(namespace, tmp_path):
+    def versions():
         objects = namespace.get("secret/couchdb-admin", "configmap/couchdb-uuid")["items"]
         return [obj["metadata"]["resourceVersion"] for obj in objects]
 
@@ -70,7 +68,7 @@ def test_own_credentials_are_not_replaced(namespace: Namespace, tmp_path: Path) 
     assert versions() == before
 
 
-def test_the_workflow_also_against_a_broken_cluster(namespace: Namespace, tmp_path: Path) -> None:
+def test_the_workflow_also_against_a_broken_cluster(namespace, tmp_path):
     terminal = Terminal(namespace, tmp_path)
     workflow = yaml.safe_load(copy_for_workflow(terminal.folder).read_text())
     terminal.name_images("deploy")

@@ -13,11 +13,9 @@ from pathlib import Path
 import pytest
 
 from couchdiscover.credentials.job import SAME_INSTALLATION
-from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.programs import HELM, HELM_3
-from tests.support.cluster.kubectl import Namespace
 from tests.support.manifests.examples import OUR_IMAGE, ROOT
-from tests.support.manifests.helm import ClusterRelease, program
+from tests.support.manifests.helm import program
 from tests.support.pages.blocks import block_of
 from tests.support.pages.example_copies import copy_example
 from tests.support.pages.terminal import Terminal
@@ -34,23 +32,23 @@ UPGRADE = "helm upgrade --install db charts/couchdb-cluster --reuse-values"
 DELETE_PODS = "kubectl get statefulset"
 
 
-def wait_for_the_error(namespace: Namespace) -> None:
+def wait_for_the_error(namespace):
     wait_until(lambda: "ImagePullBackOff" in namespace.kubectl("get", "pods"), 240, pause=2)
 
 
-def write_order(namespace: Namespace, pod: str) -> None:
+def write_order(namespace, pod):
     assert namespace.ask(pod, "/orders", "PUT")["ok"]
     assert namespace.ask(pod, "/orders/first", "PUT", {"items": 7})["ok"]
 
 
 @pytest.mark.runs(MANIFESTS, CREATE_SECRET, APPLY)
-def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
+def test_the_example(namespace, tmp_path):
     terminal, image = Terminal(namespace, tmp_path), namespace.images[OUR_IMAGE]
     copy_example("initcontainer", terminal.folder)
 
     own_example = {"examples/job": "examples/initcontainer"}
 
-    def change_to(image: str) -> None:
+    def change_to(image):
         terminal.name_images("examples", image)
         terminal.follow(MANIFESTS, APPLY, own_example)
         namespace.assert_ready(3)
@@ -92,23 +90,21 @@ def test_the_example(namespace: Namespace, tmp_path: Path) -> None:
 @pytest.mark.runs(CHART, UPGRADE, DELETE_PODS)
 @pytest.mark.parametrize("version", [HELM_3, HELM], ids=["helm3", "helm4"])
 @pytest.mark.parametrize("key", ["couchdiscover.image", "image"])
-def test_the_chart(
-    namespace: Namespace, cluster: ClusterRelease, tmp_path: Path, key: str, version: PackageSet
-) -> None:
+def test_the_chart(namespace, cluster, tmp_path, key, version):
     terminal = Terminal(namespace, tmp_path)
     terminal.install(Path(program(version)))
     (terminal.folder / "charts").symlink_to(ROOT / "charts")
     upgrade = block_of(ROOT / CHART, UPGRADE)
     right = cluster.couchdb_image if key == "image" else cluster.image
 
-    def upgrade_to(image: str) -> str:
+    def upgrade_to(image):
         return re.sub(r"couchdiscover\.image=\S+", f"{key}={image}", upgrade)
 
-    def has_right_template() -> bool:
+    def has_right_template():
         statefulsets = namespace.get("statefulsets")["items"]
         return bool(statefulsets) and MISSING not in str(statefulsets)
 
-    def take_way_out_of(mistake: str) -> None:
+    def take_way_out_of(mistake):
         helm = terminal.start(f"exec {mistake}")
         wait_for_the_error(namespace)
         helm.send_signal(signal.SIGINT)

@@ -7,7 +7,7 @@ import pytest
 
 from couchdiscover_sandbox.couchdb import clock
 from tests.support.running.runs import form_cluster, run, start
-from tests.support.setups.nodes import Make, create_documents
+from tests.support.setups.nodes import create_documents
 
 STARTS = [
     100.1,
@@ -21,7 +21,7 @@ STARTS = [
 
 
 @pytest.mark.parametrize("uptime", STARTS)
-def test_a_drain_ends(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, uptime: float) -> None:
+def test_a_drain_ends(make_sandbox, monkeypatch, uptime):
     """``drain`` has the most waits, and they restart its deadline."""
     monkeypatch.setattr(clock, "START", uptime)
     sandbox = form_cluster(make_sandbox(4))
@@ -32,7 +32,7 @@ def test_a_drain_ends(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, uptim
     assert " for 0 s" not in ended.err
 
 
-def test_real_time_passes_only_after_a_process_has_started(make_sandbox: Make) -> None:
+def test_real_time_passes_only_after_a_process_has_started(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     formed_at = sandbox.network.now()
     sandbox.restart("couchdb-0")

@@ -8,19 +8,19 @@ import pytest
 from couchdiscover.commands.move import phases
 from couchdiscover.engine.verdicts import CORRECT_FIRST, TRY_AGAIN, Stage, Wait
 from couchdiscover.output.listing import LONGEST
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import run
 from tests.support.setups.move_trouble import with_databases
-from tests.support.setups.nodes import Make, intercept, put
+from tests.support.setups.nodes import intercept, put
 
 TIMEOUT = "--timeout=5s"
 
 
-def test_a_move_names_the_stuck_database_first(make_sandbox: Make) -> None:
+def test_a_move_names_the_stuck_database_first(make_sandbox):
     sandbox = with_databases(make_sandbox(1), "a", "b", "c", "d", "photos")
     sandbox.pause_replication("couchdb-1")
 
-    def forbid_shortcut(_: str, request: Request) -> Response | None:
+    def forbid_shortcut(_, request):
         is_direct_write = "/photos." in request.path and b"new_edits" in request.body
         return Response(413, {"error": "too_large", "reason": ""}) if is_direct_write else None
 
@@ -29,10 +29,10 @@ def test_a_move_names_the_stuck_database_first(make_sandbox: Make) -> None:
     run(sandbox, "rebalance", TIMEOUT).expect(4, left)
 
 
-def test_a_move_that_cannot_finish_names_its_database(make_sandbox: Make) -> None:
+def test_a_move_that_cannot_finish_names_its_database(make_sandbox):
     sandbox = with_databases(make_sandbox(1), "orders")
 
-    def refuse_last_edit(_: str, request: Request) -> Response | None:
+    def refuse_last_edit(_, request):
         is_last = request.path.endswith("/_dbs/_bulk_docs") and b'"moves"' not in request.body
         return Response(500, {"error": "error", "reason": "of the test"}) if is_last else None
 
@@ -40,7 +40,7 @@ def test_a_move_that_cannot_finish_names_its_database(make_sandbox: Make) -> Non
     run(sandbox, "rebalance", TIMEOUT).expect(4, "of the test. Databases left: orders.")
 
 
-def test_a_refill_names_only_its_incomplete_databases(make_sandbox: Make) -> None:
+def test_a_refill_names_only_its_incomplete_databases(make_sandbox):
     sandbox = with_databases(make_sandbox(2), "orders")
     put(sandbox, "couchdb-0", "/empty")
     sandbox.pause_replication("couchdb-1")
@@ -49,9 +49,7 @@ def test_a_refill_names_only_its_incomplete_databases(make_sandbox: Make) -> Non
     ended.expect(4, "Databases left: _users, orders. The node stays in maintenance mode.")
 
 
-def test_the_list_does_not_shorten_the_reason_for_a_wait(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_list_does_not_shorten_the_reason_for_a_wait(make_sandbox, monkeypatch):
     reason = f"A long problem: {'x' * 240}"
     monkeypatch.setattr(phases, "continue_moves", lambda *_: [Stage(wait=Wait(reason=reason))])
     run(with_databases(make_sandbox(1), "orders"), "rebalance", TIMEOUT).expect(4, reason)
@@ -59,8 +57,8 @@ def test_the_list_does_not_shorten_the_reason_for_a_wait(
 
 @pytest.mark.parametrize(("excess", "is_in_last_line"), [(0, True), (1, False)])
 def test_a_list_that_would_cut_off_the_advice_is_logged_instead(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, excess: int, is_in_last_line: bool
-) -> None:
+    make_sandbox, monkeypatch, excess, is_in_last_line
+):
     left = "Databases left: _users, orders, _replicator."
     reason = "x" * (LONGEST - len(f"Timed out: . {left} {TRY_AGAIN}") + excess)
     wait = Wait(reason=reason, databases=["orders", "_users", "_replicator"])
@@ -73,10 +71,10 @@ def test_a_list_that_would_cut_off_the_advice_is_logged_instead(
 
 
 @pytest.mark.parametrize("status", [400, 500])
-def test_long_names_leave_room_for_the_failure(make_sandbox: Make, status: int) -> None:
+def test_long_names_leave_room_for_the_failure(make_sandbox, status):
     sandbox = with_databases(make_sandbox(1), *(letter * 100 for letter in "abcd"))
 
-    def refuse(pod: str, request: Request) -> Response | None:
+    def refuse(pod, request):
         is_meant = pod == "couchdb-1" and request.path.endswith("/_security")
         return Response(status, {"error": "error", "reason": "of the test"}) if is_meant else None
 

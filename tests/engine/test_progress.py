@@ -16,20 +16,18 @@ from couchdiscover.output import log
 from couchdiscover.output.display import ProgressDisplay
 from couchdiscover.output.progress import BYTES, SECONDS, Progress, Work
 from couchdiscover.output.redaction import Redactor
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, create_documents, intercept, put
+from tests.support.setups.nodes import create_documents, intercept, put
 
 
 class Terminal(io.StringIO):
-    def isatty(self) -> bool:
+    def isatty(self):
         return True
 
 
 @pytest.mark.parametrize("stream", [Terminal, io.StringIO])
-def test_a_bar_on_a_terminal_and_lines_in_a_log(
-    monkeypatch: pytest.MonkeyPatch, stream: type[io.StringIO]
-) -> None:
+def test_a_bar_on_a_terminal_and_lines_in_a_log(monkeypatch, stream):
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "120")
     monkeypatch.setattr(sys, "stderr", output := stream())
@@ -49,7 +47,7 @@ def test_a_bar_on_a_terminal_and_lines_in_a_log(
         assert text.count("Copying") == 6  # after 2 s, then every 10 s
 
 
-def test_a_wait_shows_the_seconds_that_are_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_wait_shows_the_seconds_that_are_left(monkeypatch):
     monkeypatch.setattr(sys, "stderr", output := io.StringIO())
     log.set_up("INFO", Redactor(), as_json=False)
     seconds = 0.0
@@ -59,7 +57,7 @@ def test_a_wait_shows_the_seconds_that_are_left(monkeypatch: pytest.MonkeyPatch)
     assert output.getvalue().endswith("Waiting for indexes: 53 s left\n")
 
 
-def test_a_repeated_line_of_a_wait_counts_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repeated_line_of_a_wait_counts_on(monkeypatch):
     monkeypatch.setattr(sys, "stderr", output := io.StringIO())
     log.set_up("INFO", Redactor(), as_json=False)
     seconds = 0.0
@@ -70,7 +68,7 @@ def test_a_repeated_line_of_a_wait_counts_on(monkeypatch: pytest.MonkeyPatch) ->
     assert output.getvalue().endswith("Waiting for indexes: 53 s left\n")
 
 
-def test_the_bar_of_a_large_move_fits_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_bar_of_a_large_move_fits_80_columns(monkeypatch):
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setattr(sys, "stderr", output := Terminal())
@@ -89,7 +87,7 @@ def test_the_bar_of_a_large_move_fits_80_columns(monkeypatch: pytest.MonkeyPatch
     assert len(second) <= 80
 
 
-def test_a_long_observation_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_observation_is_not_silent(monkeypatch):
     monkeypatch.setattr(sys, "stderr", output := io.StringIO())
     log.set_up("INFO", Redactor(), as_json=False)
     seconds = 0.0
@@ -105,19 +103,19 @@ def test_a_long_observation_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> No
 class Time:
     seconds = 0.0
 
-    def monotonic(self) -> float:
+    def monotonic(self):
         return self.seconds
 
-    def sleep(self, seconds: float) -> None:
+    def sleep(self, seconds):
         self.seconds += seconds
 
 
-def test_only_work_that_gets_further_than_ever_moves_the_deadline() -> None:
+def test_only_work_that_gets_further_than_ever_moves_the_deadline():
     clock = Clock(Time())
     deadline, display = Deadline(0, clock), ProgressDisplay(clock.now)
     watchdog = Watchdog(deadline, display)
 
-    def seconds_left_after(work: Work, left: int) -> float:
+    def seconds_left_after(work, left):
         clock.sleep(1)
         watchdog.report(Progress(work, left))
         return deadline.seconds_left
@@ -142,14 +140,14 @@ def test_only_work_that_gets_further_than_ever_moves_the_deadline() -> None:
 
 
 @pytest.mark.slow
-def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox: Make) -> None:
+def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.pause_replication("couchdb-2")
     sandbox.lose_volume("couchdb-2")
     stop_at = sandbox.network.now() + 4
 
-    def stop(_pod: str, _request: Request) -> None:
+    def stop(_pod, _request):
         if sandbox.network.now() > stop_at and sandbox.node("couchdb-2").running:
             sandbox.stop("couchdb-2")
 
@@ -161,7 +159,7 @@ def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox: Make) -> No
 
 
 @pytest.mark.slow
-def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox: Make) -> None:
+def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox):
     """The shard maps stay the same, so the node is restarted once, also by a second run."""
     sandbox = form_cluster(make_sandbox(4))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -169,7 +167,7 @@ def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox: Make) -> None:
     put(sandbox, "couchdb-0", "/more?q=4")
     edits = 0
 
-    def refuse_last_edit(_: str, request: Request) -> Response | None:
+    def refuse_last_edit(_, request):
         nonlocal edits
         is_last = request.path.endswith("/_dbs/_bulk_docs") and b'"moves"' not in request.body
         edits += is_last

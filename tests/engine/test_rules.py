@@ -5,21 +5,19 @@ commands must not write, and a public name must mean the same in all modules.
 """
 
 import ast
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 import couchdiscover
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, pretend_uptime
+from tests.support.setups.nodes import pretend_uptime
 from tests.support.setups.orders import grown, with_orders
-from tests.support.setups.sandbox import Sandbox
 
 PACKAGE = Path(couchdiscover.__file__).parent
 
 
-def modules_with(word: str, is_wanted: Callable[[ast.AST], bool]) -> set[str]:
+def modules_with(word, is_wanted):
     """Parses only the modules that contain the word, to save time."""
     texts = {str(path.relative_to(PACKAGE)): path.read_text() for path in PACKAGE.rglob("*.py")}
     return {
@@ -29,8 +27,8 @@ def modules_with(word: str, is_wanted: Callable[[ast.AST], bool]) -> set[str]:
     }
 
 
-def test_only_the_watchdog_changes_the_deadline() -> None:
-    def is_restart(node: ast.AST) -> bool:  # the restart of a CouchDB node has no argument
+def test_only_the_watchdog_changes_the_deadline():
+    def is_restart(node):  # the restart of a CouchDB node has no argument
         return (
             isinstance(node, ast.Call)
             and getattr(node.func, "attr", "") == "restart"
@@ -40,19 +38,19 @@ def test_only_the_watchdog_changes_the_deadline() -> None:
     assert modules_with("restart", is_restart) == {"net/deadline.py", "engine/watchdog.py"}
 
 
-def test_only_reader_and_writer_use_a_connection() -> None:
+def test_only_reader_and_writer_use_a_connection():
     """The import contracts say who may have a writer."""
     users = modules_with("_connection", lambda node: getattr(node, "attr", "") == "_connection")
     probe = "reopen/watch.py"  # it only requests `/_up`, on a connection of its own
     assert users == {"couch/reader.py", "couch/writer.py", probe}
 
 
-def test_only_apply_sets_the_replicas() -> None:
+def test_only_apply_sets_the_replicas():
     users = modules_with("set_replicas", lambda node: getattr(node, "attr", "") == "set_replicas")
     assert users == {"commands/scale/apply.py", "commands/volume/apply.py"}
 
 
-def defined_names(module: ast.Module) -> Iterator[str]:
+def defined_names(module):
     """Yields the names of a module's classes, type aliases and constants. Type variables have no
     meaning outside a signature, so they are left out."""
     for statement in module.body:
@@ -66,7 +64,7 @@ def defined_names(module: ast.Module) -> Iterator[str]:
                     yield from (node.id for node in ast.walk(target) if isinstance(node, ast.Name))
 
 
-def test_a_public_name_has_one_meaning() -> None:
+def test_a_public_name_has_one_meaning():
     """A reader who knows a class or a constant from one module can trust it in all modules."""
     modules_by_name = dict[str, list[str]]()
     for path in PACKAGE.rglob("*.py"):
@@ -76,20 +74,20 @@ def test_a_public_name_has_one_meaning() -> None:
     assert {name: modules for name, modules in modules_by_name.items() if len(modules) > 1} == {}
 
 
-def restored(make: Make) -> Sandbox:
+def restored(make):
     sandbox = with_orders(make)
     sandbox.rename(namespace="restored")
     pretend_uptime(sandbox, sandbox.pods)
     return sandbox
 
 
-def with_a_lost_volume(make: Make) -> Sandbox:
+def with_a_lost_volume(make):
     sandbox = with_orders(make)
     sandbox.lose_volume("couchdb-1")
     return sandbox
 
 
-def drained(make: Make) -> Sandbox:
+def drained(make):
     sandbox = with_orders(make, 4)
     assert run(sandbox, "drain", "--replicas=3").code == 0
     return sandbox
@@ -109,7 +107,7 @@ READING = [
 ]
 
 
-def not_joined(make: Make) -> Sandbox:
+def not_joined(make):
     return make(3)
 
 
@@ -123,7 +121,7 @@ def not_joined(make: Make) -> Sandbox:
         ),
     ],
 )
-def test_commands_that_only_read(make_sandbox: Make, situation: Callable[[Make], Sandbox]) -> None:
+def test_commands_that_only_read(make_sandbox, situation):
     """They take no lease either. Logins and POSTs that only read do not count."""
     sandbox = situation(make_sandbox)
     for words in READING:

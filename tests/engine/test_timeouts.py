@@ -10,7 +10,7 @@ import pytest
 
 from couchdiscover.engine.verdicts import CORRECT_FIRST, TRY_AGAIN
 from couchdiscover.output.listing import LONGEST
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.nodes import Make, create_documents, intercept, put
@@ -41,11 +41,11 @@ def test_without_the_kubernetes_api_nothing_is_known(make_sandbox: Make, command
 
 
 @pytest.mark.parametrize("timeout", ["7s", "8s", "9s"])
-def test_a_step_fails_and_the_last_try_has_no_time(make_sandbox: Make, timeout: str) -> None:
+def test_a_step_fails_and_the_last_try_has_no_time(make_sandbox, timeout):
     """Each try takes a while, so the deadline ends one of them, or the observation after it."""
     sandbox = form_cluster(make_sandbox(3))
 
-    def fail_slowly(_: str, request: Request) -> Response | None:
+    def fail_slowly(_, request):
         if (request.method, request.path) != ("PUT", "/orders"):
             return None
         sandbox.network.sleep(3.0)
@@ -59,13 +59,13 @@ def test_a_step_fails_and_the_last_try_has_no_time(make_sandbox: Make, timeout: 
     assert re.search(r" DEBUG .* returned 500 badmatch: eio", ended.err)
 
 
-def test_a_move_names_why_it_cannot_create_a_file(make_sandbox: Make) -> None:
+def test_a_move_names_why_it_cannot_create_a_file(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.scale(4)
     form_cluster(sandbox)
 
-    def refuse(pod: str, request: Request) -> Response | None:
+    def refuse(pod, request):
         return BROKEN if pod == "couchdb-3" and "/shards/" in request.path else None
 
     intercept(sandbox, refuse)
@@ -75,14 +75,14 @@ def test_a_move_names_why_it_cannot_create_a_file(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("status", [400, 500])
-def test_a_read_fails_and_the_plan_goes_on_without_it(make_sandbox: Make, status: int) -> None:
+def test_a_read_fails_and_the_plan_goes_on_without_it(make_sandbox, status):
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.network.skip(60)
     sandbox.lose_volume("couchdb-2")
     sandbox.network.skip(5)
 
-    def refuse(pod: str, request: Request) -> Response | None:
+    def refuse(pod, request):
         is_copy = pod == "couchdb-2" and "/orders." in request.path
         return Response(status, {"error": "badmatch", "reason": "eio"}) if is_copy else None
 
@@ -97,7 +97,7 @@ def test_a_read_fails_and_the_plan_goes_on_without_it(make_sandbox: Make, status
         assert len(ended.json["message"]) <= LONGEST
 
 
-def test_a_failure_that_is_over_is_not_named(make_sandbox: Make) -> None:
+def test_a_failure_that_is_over_is_not_named(make_sandbox):
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-2")
     failures = [BROKEN]
@@ -109,11 +109,11 @@ def test_a_failure_that_is_over_is_not_named(make_sandbox: Make) -> None:
     assert "eio" not in ended.last_line
 
 
-def test_the_log_names_each_pod_for_which_it_waits(make_sandbox: Make) -> None:
+def test_the_log_names_each_pod_for_which_it_waits(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-1")
 
-    def swap() -> None:
+    def swap():
         sandbox.stop("couchdb-2")
         sandbox.start("couchdb-1")
 
@@ -124,15 +124,13 @@ def test_the_log_names_each_pod_for_which_it_waits(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize(("words", "code"), [("rebalance", 4), ("scale --replicas=3", 3)])
-def test_only_moves_wait_for_the_end_of_a_maintenance(
-    make_sandbox: Make, words: str, code: int
-) -> None:
+def test_only_moves_wait_for_the_end_of_a_maintenance(make_sandbox, words, code):
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-1", "/_node/_local/_config/couchdb/maintenance_mode", "true")
     run(sandbox, *words.split(), "--timeout=3s").expect(code, "Maintenance mode is on: couchdb-1")
 
 
-def test_a_member_without_its_role_binding_stays_out(make_sandbox: Make) -> None:
+def test_a_member_without_its_role_binding_stays_out(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.api.forbid("*", "*")
     run(sandbox, pod="couchdb-2").expect(5, "Forbidden")
@@ -157,7 +155,7 @@ def test_another_try_is_advised_only_if_it_can_help(
     sandbox.scale(4)
     form_cluster(sandbox)
 
-    def reject(_: str, request: Request) -> Response | None:
+    def reject(_, request):
         is_meant = path in request.path and (command != "rebalance" or "shards" in request.path)
         return Response(status, {"error": "refused", "reason": "always"}) if is_meant else None
 
@@ -167,11 +165,11 @@ def test_another_try_is_advised_only_if_it_can_help(
     assert message.endswith(TRY_AGAIN if status == 500 else CORRECT_FIRST)
 
 
-def test_one_rejection_is_not_the_reason_of_a_timeout(make_sandbox: Make) -> None:
+def test_one_rejection_is_not_the_reason_of_a_timeout(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     answers = iter([Response(400, {"error": "refused", "reason": "once"})])
 
-    def reject_once(_: str, request: Request) -> Response | None:
+    def reject_once(_, request):
         if (request.method, request.path) != ("PUT", "/orders"):
             return None
         sandbox.stop("couchdb-2")

@@ -6,7 +6,6 @@ The rules are taken from docs/how-to/helm.md and evaluated with the real ``promt
 import re
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 import yaml
@@ -32,7 +31,7 @@ dpkg-deb --extract prom*.deb .
 
 
 @pytest.fixture(scope="module")
-def promtool(tmp_path_factory: pytest.TempPathFactory) -> str:
+def promtool(tmp_path_factory):
     if installed := shutil.which("promtool"):
         return installed
     if not shutil.which("apt-get"):
@@ -42,7 +41,7 @@ def promtool(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(folder / "usr" / "bin" / "promtool")
 
 
-def pod(ordinal: int, connected: str, job: str = OURS) -> Series:
+def pod(ordinal, connected, job=OURS):
     """Returns the series of one of three members. ``connected`` is in promtool's notation, with a
     value for each minute: ``3x9`` is ten times 3."""
     labels = f'job="{job}", pod="db-couchdb-{ordinal}"'
@@ -63,13 +62,11 @@ def pod(ordinal: int, connected: str, job: str = OURS) -> Series:
         pytest.param(pod(0, "3x20") + pod(0, "1x20", OTHER), 0, id="another release is broken"),
     ],
 )
-def test_when_members_are_missing(
-    promtool: str, tmp_path: Path, series: Series, alerts: int
-) -> None:
+def test_when_members_are_missing(promtool, tmp_path, series, alerts):
     assert_fires(promtool, tmp_path, series, "CouchDBMembersMissing", alerts)
 
 
-def sidecar(restarts: str, reason: str, pod: str = "db-couchdb-1") -> Series:
+def sidecar(restarts, reason, pod="db-couchdb-1"):
     """Returns what kube-state-metrics says about CouchDB's container."""
     labels = f'namespace="default", pod="{pod}", container="couchdb", uid="1"'
     start = "kube_pod_init_container_status"
@@ -82,7 +79,7 @@ def sidecar(restarts: str, reason: str, pod: str = "db-couchdb-1") -> Series:
     ]
 
 
-def disk(available: int, pvc: str = "data-db-couchdb-1") -> Series:
+def disk(available, pvc="data-db-couchdb-1"):
     """Returns what the kubelet says about a volume of 100 bytes."""
     labels = f'namespace="default", persistentvolumeclaim="{pvc}", node="worker"'
     return [
@@ -105,13 +102,11 @@ def disk(available: int, pvc: str = "data-db-couchdb-1") -> Series:
         pytest.param(disk(20, "data-a-couchdb-1"), "DiskFillsUp", 0, id="another's disk"),
     ],
 )
-def test_when_the_container_or_its_disk_is_in_trouble(
-    promtool: str, tmp_path: Path, series: Series, name: str, alerts: int
-) -> None:
+def test_when_the_container_or_its_disk_is_in_trouble(promtool, tmp_path, series, name, alerts):
     assert_fires(promtool, tmp_path, series, f"CouchDB{name}", alerts)
 
 
-def assert_fires(promtool: str, tmp_path: Path, series: Series, name: str, alerts: int) -> None:
+def assert_fires(promtool, tmp_path, series, name, alerts):
     """Asserts how many alerts of this name are firing after 20 minutes."""
     section = HELM_GUIDE.read_text().partition("## Metrics and alerts")[2]
     (tmp_path / "values.yaml").write_text(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[0])

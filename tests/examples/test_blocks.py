@@ -9,7 +9,6 @@ import re
 import subprocess
 import tomllib
 from collections import defaultdict
-from collections.abc import Iterator
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
@@ -32,7 +31,7 @@ NOT_RUN: dict[str, dict[str, str]] = tomllib.loads(
 """The reasons, by page and by the first words of the block."""
 
 
-def declarations(module: str) -> Iterator[list[str]]:
+def declarations(module):
     """Yields the arguments of each ``pytest.mark.runs`` in a test module.
 
     They must be literal strings, or constants of that module.
@@ -49,7 +48,7 @@ def declarations(module: str) -> Iterator[list[str]]:
 
 
 @cache
-def declared_starts() -> dict[str, set[str]]:
+def declared_starts():
     starts = defaultdict[str, set[str]](set)
     for path in ROOT.glob("tests/**/test_*.py"):
         if "mark.runs(" in (module := path.read_text()):
@@ -59,7 +58,7 @@ def declared_starts() -> dict[str, set[str]]:
 
 
 @pytest.mark.parametrize("page", GUIDES)
-def test_each_block_is_run_or_listed(page: str) -> None:
+def test_each_block_is_run_or_listed(page):
     text = (ROOT / page).read_text()
     run, listed = declared_starts()[page], NOT_RUN.get(page, {}).keys()
     for start in run | listed:
@@ -69,12 +68,12 @@ def test_each_block_is_run_or_listed(page: str) -> None:
     assert len(left) == len(listed), "a block that a test runs is still listed"
 
 
-def test_the_list_has_only_existing_pages_and_gives_reasons() -> None:
+def test_the_list_has_only_existing_pages_and_gives_reasons():
     assert NOT_RUN.keys() <= set(GUIDES)
     assert all(reason for reasons in NOT_RUN.values() for reason in reasons.values())
 
 
-def commands(page: str) -> Iterator[str]:
+def commands(page):
     """Yields the shell blocks and the code spans in their order, with continued lines joined."""
     for token in MarkdownIt().parse(page):
         if token.info == "sh":
@@ -85,7 +84,7 @@ def commands(page: str) -> Iterator[str]:
 BACKGROUND_FORWARD = re.compile(r"kubectl .*port-forward .*(?<![&>])&(?![&>])")
 
 
-def forwards_left_running(page: str) -> list[str]:
+def forwards_left_running(page):
     """Returns the port forwards in the background that no ``kill`` ends before the next one starts.
 
     The next one could not bind the port, so its requests would reach the previous pod.
@@ -106,7 +105,7 @@ OBJECT_OF_HELM = re.compile(
 ConfigMap with the UUID, which a hook creates."""
 
 
-def edits_of_helms_objects(page: str) -> list[str]:
+def edits_of_helms_objects(page):
     """Returns the commands that take a field from Helm 4, which then refuses to change it.
 
     Two edits are harmless. The chart does not set ``updateStrategy``, and scaling to 0 and back
@@ -130,7 +129,7 @@ DESTRUCTIVE = re.compile(
 """A whole command that deletes or overwrites something. Its mere name has no argument."""
 
 
-def destructive_spans(page: str) -> list[str]:
+def destructive_spans(page):
     """Returns the destructive commands inside sentences, where no test can declare them."""
     spans = [span for token in MarkdownIt().parse(page) for span in token.children or ()]
     code = [span.content for span in spans if span.type == "code_inline"]
@@ -143,7 +142,7 @@ COMMAND = re.compile(r"(?:\A\s*|^\$ )(?:kubectl|helm|curl(?:_as|_at)?) ", re.MUL
 couchdiscover is left out, because its synopsis and the output of a rehearsal look like commands."""
 
 
-def hidden_commands(page: str) -> list[str]:
+def hidden_commands(page):
     """Returns the blocks that have commands, but that ``shell_blocks`` would not find."""
     return [
         block.content
@@ -172,7 +171,7 @@ ECHO_OF_A_VALUE = re.compile(r'\becho "\$\{?\w+\}?" *[|>]')
 """zsh's ``echo`` would expand the backslashes in a value that is saved or passed on."""
 
 
-def unportable(block: str) -> list[str]:
+def unportable(block):
     """Returns the parts of a block that an interactive zsh or the bash 3.2 of macOS gets wrong."""
     expanded = QUOTED.sub(lambda text: text[0] if text[0][0] == '"' else "_", block)
     comments = COMMENT.findall(QUOTED.sub("_", block))
@@ -180,21 +179,21 @@ def unportable(block: str) -> list[str]:
 
 
 @pytest.mark.parametrize("page", GUIDES + READMES)
-def test_blocks_suit_the_shells_of_macos(page: str) -> None:
+def test_blocks_suit_the_shells_of_macos(page):
     blocks = shell_blocks((ROOT / page).read_text())
     assert [part for block in blocks for part in unportable(block)] == []
 
 
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("page", GUIDES + READMES)
-def test_each_block_parses(page: str, shell: str) -> None:
+def test_each_block_parses(page, shell):
     for block in shell_blocks((ROOT / page).read_text()):
         words = [find_shell(shell), "-fn", "-c", block]
         # zsh's exit code is also 1 for a valid block that ends with a negated command.
         assert subprocess.run(words, capture_output=True, check=False).stderr == b"", block
 
 
-def test_comments_and_newer_constructs_are_found() -> None:
+def test_comments_and_newer_constructs_are_found():
     wrong = ["a && # b", "# it's", 'echo "$values" >file', "mapfile a", "declare -A a", "a |& b"]
     wrong += ['echo "${a,,}"', "echo ${a[-1]}", "[[ -v a ]]", "[[ $a == pod-+([0-9]) ]]"]
     assert [block for block in wrong if not unportable(block)] == []
@@ -202,22 +201,22 @@ def test_comments_and_newer_constructs_are_found() -> None:
 
 
 @pytest.mark.parametrize("page", GUIDES + READMES)
-def test_each_port_forward_is_stopped(page: str) -> None:
+def test_each_port_forward_is_stopped(page):
     assert forwards_left_running((ROOT / page).read_text()) == []
 
 
 @pytest.mark.parametrize("page", GUIDES + READMES)
-def test_kubectl_edits_no_object_of_helm(page: str) -> None:
+def test_kubectl_edits_no_object_of_helm(page):
     assert edits_of_helms_objects((ROOT / page).read_text()) == []
 
 
 @pytest.mark.parametrize("page", GUIDES)
-def test_commands_are_in_sh_fences(page: str) -> None:
+def test_commands_are_in_sh_fences(page):
     assert hidden_commands((ROOT / page).read_text()) == []
 
 
 @pytest.mark.parametrize("page", GUIDES + READMES)
-def test_no_sentence_has_a_destructive_command(page: str) -> None:
+def test_no_sentence_has_a_destructive_command(page):
     assert destructive_spans((ROOT / page).read_text()) == []
 
 
@@ -227,17 +226,17 @@ TAKES_A_VOLUME = re.compile(
 )
 
 
-def ways_to_take_a_volume(page: str) -> list[str]:
+def ways_to_take_a_volume(page):
     return [found for command in commands(page) for found in TAKES_A_VOLUME.findall(command)]
 
 
 @pytest.mark.parametrize("page", GUIDES + READMES)
-def test_only_couchdiscover_takes_a_volume_away(page: str) -> None:
+def test_only_couchdiscover_takes_a_volume_away(page):
     """``couchdiscover volume`` checks first, and keeps the volume. kubectl does neither."""
     assert ways_to_take_a_volume((ROOT / page).read_text()) == []
 
 
-def test_each_spelling_that_takes_a_volume_is_found() -> None:
+def test_each_spelling_that_takes_a_volume_is_found():
     wrong = ["delete pvc a", "-n b delete pod/a \\\n pvc/a", "patch pv a", "delete pv/a"]
     assert all(ways_to_take_a_volume(f"```sh\nkubectl {words}\n```") for words in wrong)
     assert not ways_to_take_a_volume("`kubectl get pvc a && kubectl delete pod a`")
@@ -247,7 +246,7 @@ def test_each_spelling_that_takes_a_volume_is_found() -> None:
 UPGRADE_WITHOUT_HOOKS = re.compile(r"helm upgrade [^\n|&;]*--no-hooks[^\n|&;]*")
 
 
-def unguarded_upgrades(page: str) -> list[str]:
+def unguarded_upgrades(page):
     upgrades = (
         each for command in commands(page) for each in UPGRADE_WITHOUT_HOOKS.findall(command)
     )
@@ -255,13 +254,13 @@ def unguarded_upgrades(page: str) -> list[str]:
 
 
 @pytest.mark.parametrize("page", GUIDES + READMES)
-def test_an_upgrade_without_hooks_names_the_replicas_and_the_image(page: str) -> None:
+def test_an_upgrade_without_hooks_names_the_replicas_and_the_image(page):
     """``--reuse-values`` takes the last successful values. After a failed upgrade, that can remove
     pods without a drain, or go back to CouchDB 3.3, and only the hooks would object."""
     assert unguarded_upgrades((ROOT / page).read_text()) == []
 
 
-def test_each_upgrade_without_hooks_is_found() -> None:
+def test_each_upgrade_without_hooks_is_found():
     start = "```sh\nhelm upgrade db chart --reuse-values \\\n --no-hooks"
     assert unguarded_upgrades(f"{start} --set replicas=3 && echo --set image=a\n```")
     assert not unguarded_upgrades(f"{start} --set replicas=3 \\\n --set image=a\n```")
@@ -271,7 +270,7 @@ WAY_BACK = re.compile(r"\b(?:go(?:ing)? back|roll ?back|undo|rescue|restore)\b",
 CHECK_FIRST = re.compile(r"couchdiscover check [^\n]*&&")
 
 
-def ways_back_that_need_health(page: str) -> list[str]:
+def ways_back_that_need_health(page):
     """Returns the blocks that begin with ``check &&``, below a heading that promises a way back."""
     found, headings = list[str](), dict[str, str]()
     for token, following in pairwise([*MarkdownIt().parse(page), None]):
@@ -284,17 +283,17 @@ def ways_back_that_need_health(page: str) -> list[str]:
 
 
 @pytest.mark.parametrize("page", GUIDES)
-def test_a_way_back_works_on_a_broken_cluster(page: str) -> None:
+def test_a_way_back_works_on_a_broken_cluster(page):
     assert ways_back_that_need_health((ROOT / page).read_text()) == []
 
 
-def test_a_check_is_found_only_before_a_way_back() -> None:
+def test_a_check_is_found_only_before_a_way_back():
     block = "```sh\ncouchdiscover check -s db && helm upgrade db chart\n```\n"
     assert ways_back_that_need_health(f"## Go back\n### With Helm\n{block}")
     assert not ways_back_that_need_health(f"## Go back\n## Upgrade\n{block}")
 
 
-def test_the_examples_contain_no_shell_script() -> None:
+def test_the_examples_contain_no_shell_script():
     """A script would need to run on every reader's system. Such work belongs in couchdiscover."""
     files = [path for path in (ROOT / "examples").rglob("*") if path.is_file()]
     assert files
@@ -309,13 +308,13 @@ ADDRESS_OF_RELEASE = re.compile(r"oci://ghcr\.io/|git\+https://")
 
 
 @pytest.mark.parametrize("page", GUIDES)
-def test_commands_fit_into_the_column(page: str) -> None:
+def test_commands_fit_into_the_column(page):
     lines = "".join(shell_blocks((ROOT / page).read_text())).splitlines()
     wide = [line for line in lines if len(line) > MAX_WIDTH]
     assert [line for line in wide if not ADDRESS_OF_RELEASE.search(line)] == []
 
 
-def test_a_sentence_may_name_a_destructive_command_but_not_give_it() -> None:
+def test_a_sentence_may_name_a_destructive_command_but_not_give_it():
     assert destructive_spans("Run `kubectl -n prod delete pvc data-couchdb-3`.")
     assert destructive_spans("* Then `helm uninstall db`.")
     assert not destructive_spans("`helm uninstall` keeps the PVCs.\n```sh\nhelm uninstall db\n```")
@@ -324,14 +323,14 @@ def test_a_sentence_may_name_a_destructive_command_but_not_give_it() -> None:
 FORWARD = "```sh\nkubectl port-forward couchdb-0 5984 >/dev/null 2>&1 &\n```\n"
 
 
-def test_a_port_forward_needs_its_own_kill() -> None:
+def test_a_port_forward_needs_its_own_kill():
     assert forwards_left_running(FORWARD)
     assert forwards_left_running(f"{FORWARD}{FORWARD}Run `kill $!`.")
     assert not forwards_left_running(f"{FORWARD}Run `kill $!`.")
     assert not forwards_left_running("Run `kubectl port-forward couchdb-0 5984` in a terminal.")
 
 
-def test_only_edits_of_objects_that_helm_owns_are_reported() -> None:
+def test_only_edits_of_objects_that_helm_owns_are_reported():
     assert edits_of_helms_objects("Run `kubectl -n prod rollout undo statefulset/db-couchdb`.")
     assert edits_of_helms_objects("```sh\nkubectl scale --replicas=5 \\\n sts db-couchdb\n```")
     stop, start = (f"`kubectl scale sts db-couchdb --replicas={number}`" for number in (0, 3))
@@ -340,7 +339,7 @@ def test_only_edits_of_objects_that_helm_owns_are_reported() -> None:
     assert not edits_of_helms_objects("Never use `kubectl scale` for `statefulset/db-couchdb`.")
 
 
-def test_commands_are_found_in_any_other_block() -> None:
+def test_commands_are_found_in_any_other_block():
     assert hidden_commands("```bash\nrm -r data\n```")
     assert hidden_commands("~~~sh\nrm -r data\n~~~")
     assert hidden_commands("    rm -r data")

@@ -21,27 +21,27 @@ LOADED = re.compile(
 """The addresses in a page that a browser requests without a click."""
 
 
-def pages() -> dict[Path, str]:
+def pages():
     found = {path: path.read_text() for path in SITE.rglob("index.html")}
     assert SITE / "tutorial" / "index.html" in found
     return found
 
 
-def test_each_page_loads_only_files_of_the_site() -> None:
+def test_each_page_loads_only_files_of_the_site():
     for path, html in pages().items():
         addresses = ["".join(groups) for groups in LOADED.findall(html)]
         assert any(address.endswith(".js") for address in addresses)
         assert [name for name in addresses if not (path.parent / name).is_file()] == [], path
 
 
-def test_no_style_sheet_or_picture_loads_from_another_host() -> None:
+def test_no_style_sheet_or_picture_loads_from_another_host():
     files = [*SITE.rglob("*.css"), *SITE.rglob("*.svg")]
     foreign = re.compile(r"""(?:url\(|@import |href=)["']?(?:https?:)?//""")
     assert files
     assert [path for path in files if foreign.search(path.read_text())] == []
 
 
-def test_the_script_of_the_theme_needs_no_other_host_and_may_reach_none() -> None:
+def test_the_script_of_the_theme_needs_no_other_host_and_may_reach_none():
     """It would fetch Mermaid for a diagram, and the repository's stars for a "source" element."""
     with_diagrams = {path for path, html in pages().items() if 'class="mermaid"' in html}
     assert with_diagrams
@@ -51,7 +51,7 @@ def test_the_script_of_the_theme_needs_no_other_host_and_may_reach_none() -> Non
         assert "content=\"default-src 'self' 'unsafe-inline' data:\"" in html, path
 
 
-def test_the_search_shows_a_right_page_among_the_first_three() -> None:
+def test_the_search_shows_a_right_page_among_the_first_three():
     """It runs the site's own search. Each line of the file has a query, and the pages that help.
 
     Most queries were written without a look at the pages. If this fails, use the everyday

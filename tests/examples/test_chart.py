@@ -24,7 +24,7 @@ from tests.support.manifests.helm import (
 )
 from tests.support.manifests.jobs import play, play_module, pod_of
 from tests.support.manifests.validation import validate, violations
-from tests.support.setups.nodes import Make, assert_ready
+from tests.support.setups.nodes import assert_ready
 
 pytestmark = pytest.mark.slow  # they download Helm
 
@@ -49,12 +49,12 @@ EVERYTHING = [
 
 
 @pytest.fixture(scope="module")
-def example(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def example(tmp_path_factory):
     return example_chart(tmp_path_factory.mktemp("helm"))
 
 
 @pytest.mark.parametrize("values", [[], EVERYTHING], ids=["defaults", "everything"])
-def test_all_objects_are_valid_and_restricted(example: Path, values: list[str]) -> None:
+def test_all_objects_are_valid_and_restricted(example, values):
     prefixed = [f"couchdiscover.{part}" for value in values for part in value.split(",")]
     objects = render(example, UUID, *prefixed)
     assert objects["CronJob/db-couchdiscover"]["spec"]["suspend"] is not bool(values)
@@ -63,7 +63,7 @@ def test_all_objects_are_valid_and_restricted(example: Path, values: list[str]) 
         assert not (pod := pod_of(obj)) or [*violations(pod)] == []
 
 
-def test_when_the_hooks_run(example: Path) -> None:
+def test_when_the_hooks_run(example):
     """Helm drops a Job with an unknown event, and reuses the result of a Job that it keeps."""
     objects = render(example, UUID)
     hooks = {
@@ -84,7 +84,7 @@ def test_when_the_hooks_run(example: Path) -> None:
     }
 
 
-def test_the_jobs_in_the_sandbox(example: Path, make_sandbox: Make) -> None:
+def test_the_jobs_in_the_sandbox(example, make_sandbox):
     values = [UUID, "couchdiscover.cronJob.enabled=true"]
     values += [
         f"{key}=db-couchdb-admin" for key in ("couchdiscover.secret", "couchdb.extraSecretName")
@@ -99,21 +99,21 @@ def test_the_jobs_in_the_sandbox(example: Path, make_sandbox: Make) -> None:
     assert_ready(sandbox)
 
 
-def test_the_first_hook_notices_another_name(example: Path, make_sandbox: Make) -> None:
+def test_the_first_hook_notices_another_name(example, make_sandbox):
     objects, sandbox = render(example, UUID), make_sandbox(4, statefulset="shop-couchdb")
     for release, code in (("db", 2), ("other", 0)):
         sandbox.edit_statefulset("metadata", labels={"release": release})
         assert play(sandbox, objects, f"Job/{BEFORE}").code == code
 
 
-def test_the_ways_past_a_refusal_are_values(example: Path) -> None:
+def test_the_ways_past_a_refusal_are_values(example):
     values = ["reuseClaims=true", "removeUnread={db-couchdb-3,db-couchdb-4}", "keepDrains=true"]
     objects = render(example, UUID, *(f"couchdiscover.{value}" for value in values))
     options = {"--reuse-claims", "--keep-drains", "--remove-unread=db-couchdb-4"}
     assert options < {*pod_of(objects[f"Job/{BEFORE}"])["spec"]["containers"][0]["args"]}
 
 
-def test_the_example_renders_nothing_random(example: Path, make_sandbox: Make) -> None:
+def test_the_example_renders_nothing_random(example, make_sandbox):
     """Argo CD renders it at each sync. A hook creates the keys that CouchDB's container reads."""
     objects, sandbox = render(example, UUID), make_sandbox(0)
     assert objects == render(example, UUID)
@@ -134,7 +134,7 @@ def test_the_example_renders_nothing_random(example: Path, make_sandbox: Make) -
         ("couchdb.createAdminSecret=true", "couchdb.createAdminSecret=false"),
     ],
 )
-def test_the_example_names_the_value_to_set(example: Path, value: str, advice: str) -> None:
+def test_the_example_names_the_value_to_set(example, value, advice):
     refused = helm("template", "db", str(example), f"--set={UUID}", f"--set={value}")
     assert refused.returncode == 1
     assert f"Set {advice}" in refused.stdout
@@ -142,19 +142,19 @@ def test_the_example_names_the_value_to_set(example: Path, value: str, advice: s
     assert (f"Job/{SECRETS}" in objects) == ("from-vault" not in value)
 
 
-def test_the_example_refuses_the_values_of_the_official_chart(example: Path) -> None:
+def test_the_example_refuses_the_values_of_the_official_chart(example):
     refused = helm("template", "db", str(example), f"--set={UUID}", "--set=clusterSize=5")
     assert "ignored: clusterSize. Move the values of the official chart under" in refused.stdout
     objects = render(example, UUID, "couchdb.clusterSize=5")
     assert objects["StatefulSet/db-couchdb"]["spec"]["replicas"] == 5
 
 
-def test_no_volume_is_deleted(example: Path) -> None:
+def test_no_volume_is_deleted(example):
     spec = render(example, UUID)["StatefulSet/db-couchdb"]["spec"]
     assert set(spec["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
 
 
-def test_an_upgrade_may_form_the_cluster() -> None:
+def test_an_upgrade_may_form_the_cluster():
     """After a failed installation, the next try is an upgrade."""
     text = helm("template", "db", str(CHART), "--is-upgrade").stdout
     hooks = [part for part in text.split("\n---\n") if "--phase=after" in part]
@@ -162,13 +162,13 @@ def test_an_upgrade_may_form_the_cluster() -> None:
 
 
 @pytest.mark.parametrize("value", ["rebalanse=true", "clusterState=new", "statefulset=A_b"])
-def test_invalid_values(value: str) -> None:
+def test_invalid_values(value):
     ended = helm("template", "db", str(CHART), f"--set={value}")
     assert ended.returncode == 1
     assert value.partition("=")[0] in ended.stdout
 
 
-def test_the_example_refuses_a_key_that_helm_reads_as_false(example: Path, tmp_path: Path) -> None:
+def test_the_example_refuses_a_key_that_helm_reads_as_false(example, tmp_path):
     values = tmp_path / "values.yaml"
     values.write_text("couchdb: {couchdbConfig: {cluster: {n: 2}}}")
     ended = helm("template", "db", str(example), f"--set={UUID}", f"--values={values}")
@@ -179,34 +179,34 @@ def test_the_example_refuses_a_key_that_helm_reads_as_false(example: Path, tmp_p
 
 
 @pytest.mark.parametrize("tag", ["3", "3.3"])
-def test_a_tag_that_helm_reads_as_a_number(example: Path, tmp_path: Path, tag: str) -> None:
+def test_a_tag_that_helm_reads_as_a_number(example, tmp_path, tag):
     (tmp_path / "values.yaml").write_text(f"couchdb:\n  image:\n    tag: {tag}\n")
     pod = pod_of(render(example, UUID, f"--values={tmp_path}/values.yaml")[f"Job/{BEFORE}"])
     assert f"--couchdb-version={tag}" in container(pod, "couchdiscover")["args"]
 
 
-def test_the_schema_has_all_values() -> None:
+def test_the_schema_has_all_values():
     schema = json.loads((CHART / "values.schema.json").read_text())
     values = yaml.safe_load((CHART / "values.yaml").read_text())
     assert schema["properties"].keys() - {"global", "enabled"} == values.keys()
     assert helm("lint", "--strict", str(CHART)).returncode == 0
 
 
-def test_the_longest_name_of_a_release() -> None:
+def test_the_longest_name_of_a_release():
     ended = helm("template", "a" * 53, str(CHART), "--set=cronJob.enabled=true")
     names = {obj["kind"]: obj["metadata"]["name"] for obj in yaml.safe_load_all(ended.stdout)}
     assert len(names["CronJob"]) <= 52
     assert len(names["Job"]) <= 63
 
 
-def test_the_example_renders_while_the_subchart_is_switched_off(example: Path) -> None:
+def test_the_example_renders_while_the_subchart_is_switched_off(example):
     objects = render(example, UUID, "couchdiscover.enabled=false")
     assert "StatefulSet/db-couchdb" in objects
     assert not [name for name in objects if "couchdiscover" in name]
 
 
 @pytest.mark.parametrize("is_enabled", [True, False], ids=["switched on", "switched off"])
-def test_the_includes_of_the_guide(tmp_path: Path, is_enabled: bool) -> None:
+def test_the_includes_of_the_guide(tmp_path, is_enabled):
     guide = (ROOT / "docs" / "how-to" / "existing-cluster.md").read_text()
     blocks = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
     (before,) = (block for block in blocks if "couchdiscover.before" in block)
@@ -222,7 +222,7 @@ def test_the_includes_of_the_guide(tmp_path: Path, is_enabled: bool) -> None:
     assert (f"Job/{BEFORE}" in objects) is is_enabled
 
 
-def test_the_includes_accept_a_missing_subchart(tmp_path: Path) -> None:
+def test_the_includes_accept_a_missing_subchart(tmp_path):
     """Another dependency can have loaded the templates, although the parent's own is off."""
     chart = Path(shutil.copytree(CHART, tmp_path / "chart"))
     missing = ".Subcharts.couchdiscover"

@@ -11,22 +11,22 @@ from tests.support.manifests.helm import CLUSTER_CHART
 from tests.support.pages.markdown import rows
 
 
-def templates_that_call(functions: str) -> list[str]:
+def templates_that_call(functions):
     paths = (*ROOT.glob("charts/*/templates/*"), *ROOT.glob("examples/helm/templates/*"))
     call = re.compile(rf"\{{\{{[^}}]*\b({functions})\b")
     return [str(path.relative_to(ROOT)) for path in paths if call.search(path.read_text())]
 
 
-def test_no_template_is_random() -> None:
+def test_no_template_is_random():
     assert templates_that_call(r"rand[A-Z]\w*|uuidv4|now") == []
 
 
-def test_only_the_template_that_skips_hooks_reads_the_cluster() -> None:
+def test_only_the_template_that_skips_hooks_reads_the_cluster():
     """``test_skipped_hooks.py`` checks that nothing but hooks depends on what it reads."""
     assert templates_that_call("lookup") == ["charts/couchdb-cluster/templates/_skips.tpl"]
 
 
-def test_the_table_of_values_has_the_defaults() -> None:
+def test_the_table_of_values_has_the_defaults():
     defaults = yaml.safe_load((CLUSTER_CHART / "values.yaml").read_text())
     for name, default, _ in rows((CLUSTER_CHART / "README.md").read_text(), "| value |"):
         value = functools.reduce(operator.getitem, name.strip("`").split("."), defaults)

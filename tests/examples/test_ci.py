@@ -4,7 +4,6 @@ import os
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -23,24 +22,24 @@ _prepare_release = _build_and_install
 """Lines for the end of noxfile.py. The sessions still decide, but build and install nothing."""
 
 
-def write(path: Path, text: str) -> None:
+def write(path, text):
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text)
 
 
-def write_script(path: Path, text: str) -> None:
+def write_script(path, text):
     write(path, f"#!/bin/sh\n{text}\n")
     path.chmod(0o700)
 
 
 @pytest.fixture
-def clone(tmp_path: Path) -> Path:
+def clone(tmp_path):
     """A folder with the scripts of ``.ci``."""
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     return tmp_path
 
 
-def run_ci(clone: Path, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
+def run_ci(clone, *words, **variables):
     """Runs ``.ci/run`` with the real nox, and with stand-ins for all that takes long.
 
     CLUSTER is the exit code of the tests on Kubernetes.

@@ -7,8 +7,6 @@ pods, and nothing may delete a PVC. ``tests/e2e`` installs the chart.
 import json
 import re
 import shutil
-from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -19,7 +17,7 @@ from tests.support.manifests.examples import ROOT, container, find
 from tests.support.manifests.helm import CLUSTER_CHART, assert_failed, example_values, helm, render
 from tests.support.manifests.jobs import play, play_module, pod_of, rules_of
 from tests.support.manifests.validation import validate, violations
-from tests.support.setups.nodes import Make, ask
+from tests.support.setups.nodes import ask
 from tests.support.setups.scaling import put_claim
 
 pytestmark = pytest.mark.slow  # they download Helm
@@ -49,7 +47,7 @@ EVERYTHING = [
 ]
 
 
-def template(*values: str) -> Any:
+def template(*values):
     return pod_of(render(CLUSTER_CHART, *values)[STATEFULSET])
 
 
@@ -59,7 +57,7 @@ def template(*values: str) -> Any:
     ids=["defaults", "everything", *EXAMPLE_VALUES],
 )
 @pytest.mark.in_ci
-def test_objects_are_valid_restricted_and_always_the_same(values: list[str]) -> None:
+def test_objects_are_valid_restricted_and_always_the_same(values):
     objects = render(CLUSTER_CHART, *values)
     assert objects == render(CLUSTER_CHART, *values)
     assert not [name for name in objects if name.startswith("Secret/")]
@@ -68,19 +66,19 @@ def test_objects_are_valid_restricted_and_always_the_same(values: list[str]) -> 
         assert not (pod := pod_of(obj)) or [*violations(pod)] == []
 
 
-def test_only_a_new_config_restarts_the_pods() -> None:
+def test_only_a_new_config_restarts_the_pods():
     harmless = (
         "replicas=5,databases={orders},couchdiscover.timeout=1h,couchdiscover.rebalance=false"
     )
     assert template() == template(harmless) != template("config.log.level=warning")
 
 
-def test_argo_cd_notices_values_that_only_hooks_use() -> None:
+def test_argo_cd_notices_values_that_only_hooks_use():
     name = "ConfigMap/db-couchdb"
     assert render(CLUSTER_CHART)[name] != render(CLUSTER_CHART, "databases={orders}")[name]
 
 
-def test_nothing_deletes_a_pvc() -> None:
+def test_nothing_deletes_a_pvc():
     """PVCs get the labels of the selector, and Argo CD can track objects by the instance."""
     spec = render(CLUSTER_CHART)[STATEFULSET]["spec"]
     assert set(spec["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
@@ -90,7 +88,7 @@ def test_nothing_deletes_a_pvc() -> None:
 DEFAULT_CONFIG = {"fabric": {"serialize_worker_startup": "false"}}
 
 
-def test_the_config(tmp_path: Path) -> None:
+def test_the_config(tmp_path):
     """Helm reads numbers in a file as floats, and would print 5e+07."""
     config: dict[str, object] = {
         "couchdb": {"max_document_size": 50_000_000},
@@ -114,7 +112,7 @@ def test_the_config(tmp_path: Path) -> None:
     ("section", "key"),
     [*(("cluster", key) for key in ("n", "y", "no", "yes", "off", "on")), ("off", "level")],
 )
-def test_keys_that_helm_reads_as_booleans(tmp_path: Path, section: str, key: str) -> None:
+def test_keys_that_helm_reads_as_booleans(tmp_path, section, key):
     values = tmp_path / "values.yaml"
     values.write_text(f"config:\n  {section}:\n    {key}: 2\n")
     ended = helm("template", "db", str(CLUSTER_CHART), f"--values={values}")
@@ -125,7 +123,7 @@ def test_keys_that_helm_reads_as_booleans(tmp_path: Path, section: str, key: str
     assert parse_ini(config_map["data"]["chart.ini"]) == {section: {key: "2"}, **DEFAULT_CONFIG}
 
 
-def test_an_existing_secret() -> None:
+def test_an_existing_secret():
     objects = render(CLUSTER_CHART, "existingSecret=from-vault")
     assert set(re.findall(r'"secretKeyRef": {"name": "([^"]*)"', json.dumps(objects))) == {
         "from-vault"
@@ -135,7 +133,7 @@ def test_an_existing_secret() -> None:
     assert "from-vault" in json.dumps(objects["Role/db-couchdiscover"])
 
 
-def test_the_hook_generates_what_the_secret_lacks(make_sandbox: Make) -> None:
+def test_the_hook_generates_what_the_secret_lacks(make_sandbox):
     objects, sandbox = render(CLUSTER_CHART, example_values("notes")), make_sandbox(0)
     own = {"kind": "Secret", "metadata": {"name": "notes-admin"}}
     sandbox.api.put({**own, "data": {"username": "YQ==", "password": "Yg=="}})
@@ -148,7 +146,7 @@ def test_the_hook_generates_what_the_secret_lacks(make_sandbox: Make) -> None:
             assert source["key"] in sandbox.api.get("Secret", "default", source["name"])["data"]
 
 
-def test_only_the_job_for_the_secret_may_change_more_than_the_record_of_the_cluster() -> None:
+def test_only_the_job_for_the_secret_may_change_more_than_the_record_of_the_cluster():
     objects = render(CLUSTER_CHART)
     accounts = {
         name: pod["spec"]["serviceAccountName"]
@@ -166,14 +164,14 @@ def test_only_the_job_for_the_secret_may_change_more_than_the_record_of_the_clus
     assert {change for change in changes if not change[0]} == {state}
 
 
-def test_a_variable_of_the_user_does_not_steer_the_job_for_the_secret(make_sandbox: Make) -> None:
+def test_a_variable_of_the_user_does_not_steer_the_job_for_the_secret(make_sandbox):
     env = json.dumps([{"name": "JOB_NAME", "value": "for-my-logs"}])
     objects = render(CLUSTER_CHART, f"--set-json=couchdiscover.env={env}")
     code, log = play_module(make_sandbox(0), objects, SECRETS)
     assert code == 0, log
 
 
-def test_the_hooks_refuse_an_installation_that_would_lose_something(make_sandbox: Make) -> None:
+def test_the_hooks_refuse_an_installation_that_would_lose_something(make_sandbox):
     objects, sandbox = render(CLUSTER_CHART), make_sandbox(0)
     for ordinal in range(4):
         put_claim(sandbox, f"db-couchdb-{ordinal}")
@@ -182,12 +180,12 @@ def test_the_hooks_refuse_an_installation_that_would_lose_something(make_sandbox
     play(sandbox, objects, BEFORE).expect(6, "Use 4 replicas first")
 
 
-def resources_of_couchdiscover(chart: Path, *values: str) -> dict[str, Any]:
+def resources_of_couchdiscover(chart, *values):
     pods = {name: pod for name, obj in render(chart, *values).items() if (pod := pod_of(obj))}
     return {name: container(pod, "couchdiscover")["resources"] for name, pod in pods.items()}
 
 
-def test_only_the_hooks_get_the_memory_for_moves() -> None:
+def test_only_the_hooks_get_the_memory_for_moves():
     found = resources_of_couchdiscover(CLUSTER_CHART, "couchdiscover.resources.limits.cpu=2")
     for hook in (BEFORE, "Job/db-couchdiscover-after"):
         assert found.pop(hook) == {
@@ -197,7 +195,7 @@ def test_only_the_hooks_get_the_memory_for_moves() -> None:
     assert {resources["limits"]["memory"] for resources in found.values()} == {"128Mi"}
 
 
-def test_earlier_values_keep_their_resources(tmp_path: Path) -> None:
+def test_earlier_values_keep_their_resources(tmp_path):
     """``--reuse-values`` replaces the defaults of this chart, but not those of its dependency."""
     chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
     values = yaml.safe_load((chart / "values.yaml").read_text())
@@ -207,7 +205,7 @@ def test_earlier_values_keep_their_resources(tmp_path: Path) -> None:
     assert {resources["limits"]["memory"] for resources in found.values()} == {"2Gi"}
 
 
-def test_values_of_the_first_release_of_the_chart(tmp_path: Path) -> None:
+def test_values_of_the_first_release_of_the_chart(tmp_path):
     """``helm upgrade --reuse-values`` leaves out the defaults that were added later."""
     chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
     values = yaml.safe_load((chart / "values.yaml").read_text())
@@ -224,7 +222,7 @@ def test_values_of_the_first_release_of_the_chart(tmp_path: Path) -> None:
         assert render(chart, value) == render(CLUSTER_CHART, value)
 
 
-def test_metrics_are_only_for_named_peers() -> None:
+def test_metrics_are_only_for_named_peers():
     assert "17986" not in json.dumps(render(CLUSTER_CHART))
     objects = render(CLUSTER_CHART, example_values("vault"))
     rules = objects["NetworkPolicy/db-couchdb"]["spec"]["ingress"]
@@ -235,7 +233,7 @@ def test_metrics_are_only_for_named_peers() -> None:
     assert ini["prometheus"]["additional_port"] == "true"
 
 
-def test_the_jobs_follow_the_pods_unless_they_have_their_own() -> None:
+def test_the_jobs_follow_the_pods_unless_they_have_their_own():
     values = "nodeSelector.disk=ssd,tolerations[0].key=db,couchdiscover.tolerations[0].key=job"
     objects = render(CLUSTER_CHART, values)
     jobs = [
@@ -246,7 +244,7 @@ def test_the_jobs_follow_the_pods_unless_they_have_their_own() -> None:
     ]
 
 
-def test_the_examples_in_the_guide(tmp_path: Path) -> None:
+def test_the_examples_in_the_guide(tmp_path):
     guide, names = (ROOT / "docs" / "how-to" / "helm.md").read_text(), set[str]()
     for block in re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL):
         (tmp_path / "values.yaml").write_text(block)
@@ -254,12 +252,12 @@ def test_the_examples_in_the_guide(tmp_path: Path) -> None:
     assert {"ExternalSecret/my-secret", "HTTPRoute/db-couchdb", "PodMonitor/db-couchdb"} < names
 
 
-def test_a_seed_list_with_the_nodes_of_the_release_is_accepted() -> None:
+def test_a_seed_list_with_the_nodes_of_the_release_is_accepted():
     seeds = (f"couchdb@db-couchdb-{n}.db-couchdb-nodes.default.svc.cluster.local" for n in range(3))
     assert render(CLUSTER_CHART, f'--set-json=config.cluster.seedlist="{",".join(seeds)}"')
 
 
-def test_a_null_removes_the_memory_limit_in_later_upgrades_too(tmp_path: Path) -> None:
+def test_a_null_removes_the_memory_limit_in_later_upgrades_too(tmp_path):
     """With ``--reuse-values``, Helm 4 has no default left to remove, and passes the null on."""
     chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
     values = yaml.safe_load((chart / "values.yaml").read_text())
@@ -270,7 +268,7 @@ def test_a_null_removes_the_memory_limit_in_later_upgrades_too(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("has_hooks", [True, False])
-def test_the_rehearsal_passes(tmp_path: Path, has_hooks: bool) -> None:
+def test_the_rehearsal_passes(tmp_path, has_hooks):
     """With default values, and without hooks."""
     values = [] if has_hooks else [example_values("no-hooks"), UUID, "--no-hooks"]
     data = {
@@ -283,8 +281,8 @@ def test_the_rehearsal_passes(tmp_path: Path, has_hooks: bool) -> None:
     assert rehearse([str(tmp_path / "all.yaml")], lines.append, pace=0.1) == 0, lines
 
 
-def test_a_release_without_hooks_gets_its_databases(make_sandbox: Make) -> None:
-    def jobs(*values: str) -> dict[str, Any]:
+def test_a_release_without_hooks_gets_its_databases(make_sandbox):
+    def jobs(*values):
         objects = render(CLUSTER_CHART, example_values("no-hooks"), UUID, "--no-hooks", *values)
         return {name: objects for name in objects if name.startswith("Job/")}
 
@@ -295,7 +293,7 @@ def test_a_release_without_hooks_gets_its_databases(make_sandbox: Make) -> None:
     assert jobs().keys() == jobs("replicas=5").keys() != jobs("databases={other}").keys()
 
 
-def test_the_test_says_how_to_follow_its_advice(make_sandbox: Make) -> None:
+def test_the_test_says_how_to_follow_its_advice(make_sandbox):
     objects = render(CLUSTER_CHART, "existingSecret=db-couchdb-admin")
     sandbox = make_sandbox(3, statefulset="db-couchdb", service="db-couchdb-nodes")
     assert play(sandbox, objects, "Job/db-couchdiscover-after").code == 0
@@ -317,7 +315,7 @@ def test_the_test_says_how_to_follow_its_advice(make_sandbox: Make) -> None:
         ("budibase/couchdb:v3.3.3-sqs-v2.1.1", "v3.3.3-sqs-v2.1.1"),
     ],
 )
-def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) -> None:
+def test_the_first_hook_learns_the_release_of_couchdb(image, version):
     pod = pod_of(render(CLUSTER_CHART, f"image={image}")[BEFORE])
     assert f"--couchdb-version={version}" in container(pod, "couchdiscover")["args"]
 
@@ -379,13 +377,13 @@ def test_the_first_hook_learns_the_release_of_couchdb(image: str, version: str) 
         ("secretComesLater=true", "existingSecret is empty"),
     ],
 )
-def test_invalid_values(value: str, word: str) -> None:
+def test_invalid_values(value, word):
     ended = helm("template", "db", str(CLUSTER_CHART), f"--set={value}")
     assert ended.returncode == 1
     assert word in ended.stdout.rpartition("Error")[2]
 
 
-def test_the_schema_has_all_values() -> None:
+def test_the_schema_has_all_values():
     schema = json.loads((CLUSTER_CHART / "values.schema.json").read_text())
     values = yaml.safe_load((CLUSTER_CHART / "values.yaml").read_text())
     assert schema["properties"].keys() - {"global", "enabled"} == values.keys()
@@ -394,14 +392,14 @@ def test_the_schema_has_all_values() -> None:
     assert values["image"] == example["image"]
 
 
-def test_the_longest_name_of_a_release() -> None:
+def test_the_longest_name_of_a_release():
     ended = helm("template", "a" * 44, str(CLUSTER_CHART))
     objects = [obj for obj in yaml.safe_load_all(ended.stdout) if obj]
     assert max(len(obj["metadata"]["name"]) for obj in objects) <= 63
     assert "at most 44 characters" in helm("template", "a" * 45, str(CLUSTER_CHART)).stdout
 
 
-def test_the_hooks_in_the_sandbox(make_sandbox: Make) -> None:
+def test_the_hooks_in_the_sandbox(make_sandbox):
     objects = render(CLUSTER_CHART, "existingSecret=db-couchdb-admin", "databases={orders,a/b}")
     sandbox = make_sandbox(4, statefulset="db-couchdb", service="db-couchdb-nodes")
     for name in ("Job/db-couchdiscover-after", "Pod/db-couchdiscover-test", BEFORE):
@@ -414,7 +412,7 @@ def test_the_hooks_in_the_sandbox(make_sandbox: Make) -> None:
     assert "Use 4 replicas first. Then scale down" in play(sandbox, objects, BEFORE).last_line
 
 
-def test_the_examples_for_gitops() -> None:
+def test_the_examples_for_gitops():
     text = (ROOT / "docs" / "how-to" / "gitops.md").read_text()
     blocks = re.findall(r"```yaml\n(apiVersion.*?)```", text, re.DOTALL)
     application, _, release = (obj["spec"] for block in blocks for obj in yaml.safe_load_all(block))
@@ -425,21 +423,21 @@ def test_the_examples_for_gitops() -> None:
         assert "kind: CronJob" in helm("template", "db", str(CLUSTER_CHART), *options).stdout
 
 
-def test_resources_reach_each_container() -> None:
+def test_resources_reach_each_container():
     pods = filter(None, map(pod_of, render(CLUSTER_CHART, example_values("strict")).values()))
     for spec in (pod["spec"] for pod in pods):
         for found in [*spec.get("initContainers", []), *spec["containers"]]:
             assert found["resources"]["limits"].keys() == {"cpu", "memory"}, found["name"]
 
 
-def test_a_security_context_keeps_the_other_defaults() -> None:
+def test_a_security_context_keeps_the_other_defaults():
     values = "podSecurityContext.runAsUser=null,podSecurityContext.runAsNonRoot=false"
     context = template(values)["spec"]["securityContext"]
     assert "runAsUser" not in context
     assert (context["runAsNonRoot"], context["fsGroup"]) == (False, 5984)
 
 
-def test_egress_is_in_force_before_the_first_hook() -> None:
+def test_egress_is_in_force_before_the_first_hook():
     assert "Egress" not in json.dumps(render(CLUSTER_CHART))
     own = "networkPolicy.egress.extraRules[0].ports[0].port=6984"
     objects = render(CLUSTER_CHART, example_values("strict"), own)
@@ -453,7 +451,7 @@ def test_egress_is_in_force_before_the_first_hook() -> None:
     assert policy < job
 
 
-def test_the_image_of_an_application(make_sandbox: Make) -> None:
+def test_the_image_of_an_application(make_sandbox):
     values = "existingSecret=db-couchdb-admin,image=example/notes:2.1.0"
     objects = render(CLUSTER_CHART, values)
     sandbox = make_sandbox(3, statefulset="db-couchdb", service="db-couchdb-nodes")
@@ -468,6 +466,6 @@ def test_the_image_of_an_application(make_sandbox: Make) -> None:
 @pytest.mark.parametrize(
     ("timeout", "size"), [("5m0s", "1288490188800m"), ("1h30m", "2e9"), ("1.5h", "1048576Ki")]
 )
-def test_durations_and_sizes_are_those_of_kubectl(timeout: str, size: str) -> None:
+def test_durations_and_sizes_are_those_of_kubectl(timeout, size):
     objects = render(CLUSTER_CHART, f"couchdiscover.timeout={timeout}", f"storage.size={size}")
     assert f"--timeout={timeout}" in str(objects)

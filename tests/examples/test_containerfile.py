@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from pathlib import Path
 
 import pytest
 
@@ -19,7 +18,7 @@ TEXT = (ROOT / "Containerfile").read_text()
 
 
 @pytest.mark.slow
-def test_the_program_is_installed(tmp_path: Path) -> None:
+def test_the_program_is_installed(tmp_path):
     """Runs the Containerfile's commands with the files that .dockerignore allows."""
     stage = re.search(r"^FROM python AS build\n(.*?)^FROM ", TEXT, re.DOTALL | re.MULTILINE)
     assert stage
@@ -42,7 +41,7 @@ def test_the_program_is_installed(tmp_path: Path) -> None:
     assert "does not contain the demo" in demo.stderr
 
 
-def test_dependencies_are_pinned() -> None:
+def test_dependencies_are_pinned():
     pinned = set(re.findall(r"^([\w-]+)==", (ROOT / "requirements.txt").read_text(), re.MULTILINE))
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert {requirement.partition(">")[0] for requirement in project["dependencies"]} <= pinned

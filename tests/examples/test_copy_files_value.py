@@ -18,9 +18,7 @@ Objects = dict[str, Any]
 
 
 @pytest.fixture(scope="module", params=["couchdb-cluster", "example"])
-def off_and_on(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> tuple[Objects, Objects]:
+def off_and_on(request, tmp_path_factory):
     """A chart's objects by default, and with ``copyFiles``. Helm sees no cluster."""
     if request.param == "example":
         chart, value = example_chart(tmp_path_factory.mktemp("helm")), UUID
@@ -29,7 +27,7 @@ def off_and_on(
     return render(chart, value), render(chart, value, "couchdiscover.copyFiles=true")
 
 
-def rules_by_workload(objects: Objects) -> dict[str, list[Any]]:
+def rules_by_workload(objects):
     """Returns the permissions of each object that has pods."""
     return {
         name: rules_of(objects, pod["spec"].get("serviceAccountName", "default"))
@@ -38,15 +36,13 @@ def rules_by_workload(objects: Objects) -> dict[str, list[Any]]:
     }
 
 
-def test_files_are_not_copied_by_default(off_and_on: tuple[Objects, Objects]) -> None:
+def test_files_are_not_copied_by_default(off_and_on):
     off, _ = off_and_on
     assert "pods/exec" not in str(off)
     assert "--copy-files" not in str(off)
 
 
-def test_only_the_two_hooks_get_the_option_and_one_more_rule(
-    off_and_on: tuple[Objects, Objects],
-) -> None:
+def test_only_the_two_hooks_get_the_option_and_one_more_rule(off_and_on):
     off, on = off_and_on
     assert {name for name, obj in on.items() if "--copy-files" in str(obj)} == HOOKS
     before, after = rules_by_workload(off), rules_by_workload(on)
@@ -57,9 +53,7 @@ def test_only_the_two_hooks_get_the_option_and_one_more_rule(
 
 
 @pytest.mark.parametrize("hook", sorted(HOOKS))
-def test_the_rule_covers_only_pods_of_the_statefulset_even_beyond_its_replicas(
-    off_and_on: tuple[Objects, Objects], hook: str
-) -> None:
+def test_the_rule_covers_only_pods_of_the_statefulset_even_beyond_its_replicas(off_and_on, hook):
     """A scale-down copies from such pods, and ``ordinals.start`` shifts the numbers upwards."""
     rule = rules_by_workload(off_and_on[1])[hook][-1]
     assert (rule["resources"], rule["verbs"]) == (["pods/exec"], ["get", "create"])
@@ -67,6 +61,6 @@ def test_the_rule_covers_only_pods_of_the_statefulset_even_beyond_its_replicas(
     assert {"db-couchdb-0", "db-couchdb-4", "db-couchdb-99"} < {*rule["resourceNames"]}
 
 
-def test_the_value_restarts_no_pod(off_and_on: tuple[Objects, Objects]) -> None:
+def test_the_value_restarts_no_pod(off_and_on):
     off, on = off_and_on
     assert on["StatefulSet/db-couchdb"] == off["StatefulSet/db-couchdb"]

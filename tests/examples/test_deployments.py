@@ -4,13 +4,10 @@
 """
 
 from collections import Counter
-from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 
-from couchdiscover_sandbox.conda import PackageSet
 from tests.e2e.cluster.policies import selects
 from tests.e2e.cluster.programs import HELM, HELM_3
 from tests.support.manifests.deployments import (
@@ -28,9 +25,9 @@ from tests.support.manifests.helm import (
     options_for,
     render,
 )
-from tests.support.manifests.jobs import Objects, play, play_module, pod_of
+from tests.support.manifests.jobs import play, play_module, pod_of
 from tests.support.manifests.validation import validate
-from tests.support.setups.nodes import Make, ask
+from tests.support.setups.nodes import ask
 
 pytestmark = pytest.mark.slow  # they download Helm
 
@@ -38,12 +35,12 @@ SECRETS = "Job/db-couchdiscover-secrets"
 MOST_OBJECTS = ("databases={orders}", "networkPolicy.egress.enabled=true")
 
 
-def ordinary_jobs(objects: Objects) -> dict[str, Any]:
+def ordinary_jobs(objects):
     jobs = {name: obj for name, obj in objects.items() if obj["kind"] == "Job"}
     return {name: job for name, job in jobs.items() if "annotations" not in job["metadata"]}
 
 
-def test_an_ordinary_job_creates_the_databases_and_never_gives_up(make_sandbox: Make) -> None:
+def test_an_ordinary_job_creates_the_databases_and_never_gives_up(make_sandbox):
     objects = render(CLUSTER_CHART, "existingSecret=db-couchdb-admin,databases={orders}")
     ((name, job),) = ordinary_jobs(objects).items()
     assert job["spec"].keys() == {"backoffLimit", "template"}
@@ -54,7 +51,7 @@ def test_an_ordinary_job_creates_the_databases_and_never_gives_up(make_sandbox: 
     assert "orders" in ask(sandbox, "db-couchdb-0", "/_all_dbs")
 
 
-def test_the_job_is_replaced_only_if_its_pod_changes() -> None:
+def test_the_job_is_replaced_only_if_its_pod_changes():
     """Kubernetes would refuse a changed pod under the same name."""
     assert ordinary_jobs(render(CLUSTER_CHART)) == {}
     first = ordinary_jobs(render(CLUSTER_CHART, "databases={orders}"))
@@ -65,13 +62,13 @@ def test_the_job_is_replaced_only_if_its_pod_changes() -> None:
         assert name not in first
 
 
-def test_a_dependency_without_an_alias_has_the_usual_objects(tmp_path: Path) -> None:
+def test_a_dependency_without_an_alias_has_the_usual_objects(tmp_path):
     values = [f"couchdb-cluster.{value}" for value in MOST_OBJECTS]
     included = render(parent_chart(tmp_path, ""), *values)
     assert included.keys() == render(CLUSTER_CHART, *MOST_OBJECTS).keys()
 
 
-def pod_selectors(obj: Any) -> list[Any]:
+def pod_selectors(obj):
     spec = obj.get("spec", {})
     if obj["kind"] == "Service":
         return [{"matchLabels": spec["selector"]}]
@@ -83,9 +80,7 @@ def pod_selectors(obj: Any) -> list[Any]:
 
 
 @pytest.mark.parametrize("version", [HELM, HELM_3], ids=["Helm 4", "Helm 3"])
-def test_aliases_share_no_name_and_select_only_their_own_pods(
-    tmp_path: Path, version: PackageSet
-) -> None:
+def test_aliases_share_no_name_and_select_only_their_own_pods(tmp_path, version):
     prefixes = {"couchdb-cluster": "db-couch", "orders": "db-orders-", "Old_Data": "db-old-data-"}
     own = {"databases": ["a"], "networkPolicy": {"clients": [], "egress": {"enabled": True}}}
     values = values_file(tmp_path, dict.fromkeys(prefixes, own))
@@ -107,7 +102,7 @@ def test_aliases_share_no_name_and_select_only_their_own_pods(
                 assert is_selected is (obj in ours), obj["metadata"]["name"]
 
 
-def names_in(release: str, chart: Path, *values: str) -> list[str]:
+def names_in(release, chart, *values):
     """Returns ``KIND/NAME`` for each object of a release."""
     ended = helm("template", release, str(chart), *options_for(values))
     assert ended.returncode == 0, ended.stdout
@@ -116,7 +111,7 @@ def names_in(release: str, chart: Path, *values: str) -> list[str]:
 
 
 @pytest.mark.parametrize("chart", [CHART, CLUSTER_CHART], ids=lambda chart: chart.name)
-def test_releases_that_differ_only_at_the_end_share_no_name(chart: Path) -> None:
+def test_releases_that_differ_only_at_the_end_share_no_name(chart):
     longest_kept = "a" * 38
     releases = [longest_kept, f"{longest_kept}1", f"{longest_kept}-blue", f"{longest_kept}-green"]
     names = [name for release in releases for name in names_in(release, chart)]
@@ -124,18 +119,18 @@ def test_releases_that_differ_only_at_the_end_share_no_name(chart: Path) -> None
     assert f"CronJob/{longest_kept}-couchdiscover" in names
 
 
-def test_a_long_release_keeps_its_whole_name_where_the_data_depends_on_it() -> None:
+def test_a_long_release_keeps_its_whole_name_where_the_data_depends_on_it():
     release = "a" * 44
     names = names_in(release, CLUSTER_CHART)
     assert {f"StatefulSet/{release}-couchdb", f"Service/{release}-couchdb-nodes"} < {*names}
 
 
-def test_a_name_that_is_shortened_at_a_dot_is_valid() -> None:
+def test_a_name_that_is_shortened_at_a_dot_is_valid():
     names = names_in(f"{'a' * 28}.{'b' * 20}", CHART)
     assert not [name for name in names if ".-" in name]
 
 
-def test_aliases_that_differ_only_at_the_end_share_no_name(tmp_path: Path) -> None:
+def test_aliases_that_differ_only_at_the_end_share_no_name(tmp_path):
     chart, longest = parent_chart(tmp_path, "orders1", "orders2"), "a" * (44 - len("-orders1"))
     names = names_in(longest, chart)
     assert len({*names}) == len(names)
@@ -143,9 +138,7 @@ def test_aliases_that_differ_only_at_the_end_share_no_name(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("alias", ["", "orders"], ids=["no alias", "an alias"])
-def test_the_label_for_a_mesh_reaches_all_pods_but_those_of_couchdb(
-    tmp_path: Path, alias: str
-) -> None:
+def test_the_label_for_a_mesh_reaches_all_pods_but_those_of_couchdb(tmp_path, alias):
     values = values_on(HELM_GUIDE, "sidecar.istio.io") | {"databases": ["orders"]}
     option = values_file(tmp_path, {alias or CLUSTER_CHART.name: values})
     labelled = Counter(
@@ -161,9 +154,7 @@ def test_the_label_for_a_mesh_reaches_all_pods_but_those_of_couchdb(
     }
 
 
-def test_a_changed_alias_is_refused_but_a_cluster_can_be_added(
-    make_sandbox: Make, tmp_path: Path
-) -> None:
+def test_a_changed_alias_is_refused_but_a_cluster_can_be_added(make_sandbox, tmp_path):
     sandbox, chart = make_sandbox(0, statefulset="db-couchdb"), parent_chart(tmp_path, "orders")
     sandbox.api.put(render(CLUSTER_CHART)["StatefulSet/db-couchdb"])
     hook = "Job/db-orders-couchdiscover-before"
@@ -171,7 +162,7 @@ def test_a_changed_alias_is_refused_but_a_cluster_can_be_added(
     play(sandbox, render(chart, "orders.besideOtherClusters=true"), hook).expect(0)
 
 
-def test_advice_names_the_cron_job_of_the_alias(make_sandbox: Make, tmp_path: Path) -> None:
+def test_advice_names_the_cron_job_of_the_alias(make_sandbox, tmp_path):
     name = "db-orders-couchdb"
     objects = render(parent_chart(tmp_path, "orders"), f"orders.existingSecret={name}-admin")
     sandbox = make_sandbox(3, statefulset=name, service=f"{name}-nodes")
@@ -181,7 +172,7 @@ def test_advice_names_the_cron_job_of_the_alias(make_sandbox: Make, tmp_path: Pa
     assert "--from=cronjob/db-orders-couchdiscover " in failed.err
 
 
-def test_the_values_of_a_load_balancer_reach_only_the_service_for_clients(tmp_path: Path) -> None:
+def test_the_values_of_a_load_balancer_reach_only_the_service_for_clients(tmp_path):
     spec = {
         "type": "LoadBalancer",
         "externalTrafficPolicy": "Local",
@@ -199,7 +190,7 @@ def test_the_values_of_a_load_balancer_reach_only_the_service_for_clients(tmp_pa
     assert objects["Service/db-couchdb-nodes"] == render(CLUSTER_CHART)["Service/db-couchdb-nodes"]
 
 
-def test_only_the_service_account_of_the_pods_gets_the_annotations() -> None:
+def test_only_the_service_account_of_the_pods_gets_the_annotations():
     objects = render(CLUSTER_CHART, "serviceAccount.annotations.cloud=identity")
     annotated = [
         name for name, obj in objects.items() if "cloud" in obj["metadata"].get("annotations", {})
@@ -209,9 +200,7 @@ def test_only_the_service_account_of_the_pods_gets_the_annotations() -> None:
 
 
 @pytest.mark.parametrize("uuid", [[], [f"config.couchdb.uuid={'ab' * 16}"]], ids=["new", "own"])
-def test_the_first_hooks_pass_without_a_secret_that_comes_later(
-    make_sandbox: Make, tmp_path: Path, uuid: list[str]
-) -> None:
+def test_the_first_hooks_pass_without_a_secret_that_comes_later(make_sandbox, tmp_path, uuid):
     """With the user's own UUID, the credentials hook has nothing to create, but still checks."""
     values = values_file(tmp_path, values_on(HELM_GUIDE, "secretProviderClass"))
     objects, sandbox = render(CLUSTER_CHART, values, *uuid), make_sandbox(0)
@@ -229,7 +218,7 @@ def test_the_first_hooks_pass_without_a_secret_that_comes_later(
     assert (code, "The official chart has left PVCs" in log) == (6, True), log
 
 
-def test_the_refusal_of_one_copy_names_the_way_that_the_page_shows(tmp_path: Path) -> None:
+def test_the_refusal_of_one_copy_names_the_way_that_the_page_shows(tmp_path):
     values = values_on(SCALING_GUIDE, "COUCHDISCOVER_ALLOW_ONE_COPY")
     (variable,) = values["couchdiscover"]["env"]
     refused = helm("template", "db", str(CLUSTER_CHART), "--set=config.cluster.n=1")

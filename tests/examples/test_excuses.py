@@ -5,7 +5,6 @@ these tests are not, so that removing such a limit fails at once.
 """
 
 import re
-from enum import Enum
 
 import pytest
 
@@ -19,9 +18,9 @@ ANCHORS = re.findall(r'^\* <a id="([^"]+)"></a>\S', PAGE, re.MULTILINE)
 
 
 @pytest.mark.parametrize("excuse", [*Limit, *Excuse, *LimitOfBadDays], ids=str)
-def test_an_excuse_names_a_documented_limit(excuse: Enum) -> None:
+def test_an_excuse_names_a_documented_limit(excuse):
     assert excuse.value in ANCHORS
 
 
-def test_each_limit_has_an_anchor_of_its_own() -> None:
+def test_each_limit_has_an_anchor_of_its_own():
     assert len(set(ANCHORS)) == PAGE.count("\n* ")

@@ -4,8 +4,6 @@ Only releases after 3.5 would (docs/reference/compatibility.md#the-next-couchdb)
 """
 
 import time
-from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
@@ -13,14 +11,13 @@ from couchdiscover_sandbox.image import parse_ini
 from tests.support.manifests.helm import CLUSTER_CHART, render
 from tests.support.running.processes import REAL_PASSWORD
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, put
 from tests.support.setups.updates import updating
 
 SETTING = "serialize_worker_startup"
 
 
-def fabric_section(*values: str) -> dict[str, str]:
+def fabric_section(*values):
     ini = render(CLUSTER_CHART, *values)["ConfigMap/db-couchdb"]["data"]["chart.ini"]
     return dict(parse_ini(ini)["fabric"])
 
@@ -35,23 +32,23 @@ def fabric_section(*values: str) -> dict[str, str]:
         (f"config.fabric.{SETTING}=true", "true"),
     ],
 )
-def test_the_setting_is_off_unless_the_user_turns_it_on(value: str, setting: str) -> None:
+def test_the_setting_is_off_unless_the_user_turns_it_on(value, setting):
     assert fabric_section(value)[SETTING] == setting
 
 
-def restart(sandbox: Sandbox) -> None:
+def restart(sandbox):
     sandbox.stop("couchdb-2")
     time.sleep(5)
     sandbox.start("couchdb-2")
     run(sandbox, pod="couchdb-2").expect(0)
 
 
-def move(sandbox: Sandbox) -> None:
+def move(sandbox):
     sandbox.scale(4)
     run(form_cluster(sandbox), "rebalance").expect(0)
 
 
-def update_during(event: Callable[[Sandbox], None], make: Make, home: Path, *values: str) -> None:
+def update_during(event, make, home, *values):
     ini = {"chttpd_auth": {"iterations": "10"}, "fabric": fabric_section(*values)}
     sandbox = form_cluster(make(3, real=home, password=REAL_PASSWORD, ini=ini))
     put(sandbox, "couchdb-0", "/orders?q=8")
@@ -63,14 +60,12 @@ def update_during(event: Callable[[Sandbox], None], make: Make, home: Path, *val
 
 @pytest.mark.slow
 @pytest.mark.parametrize("event", [restart, move])
-def test_no_update_is_refused(
-    make_sandbox: Make, real_home: Path, event: Callable[[Sandbox], None]
-) -> None:
+def test_no_update_is_refused(make_sandbox, real_home, event):
     update_during(event, make_sandbox, real_home)
 
 
 @pytest.mark.slow
-def test_the_setting_is_needed(make_sandbox: Make, real_home: Path) -> None:
+def test_the_setting_is_needed(make_sandbox, real_home):
     if SETTING not in (real_home / "etc" / "default.ini").read_text():
         pytest.skip("this release does not know the setting")
     with pytest.raises(AssertionError, match="false conflicts"):

@@ -7,10 +7,8 @@ kubelet's hosts file. That file also stands in for DNS.
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 import requests
@@ -39,7 +37,7 @@ LOCAL_D = "/opt/couchdb/etc/local.d"
 class Pod:
     """A set of namespaces, and a folder for its volumes."""
 
-    def __init__(self, name: str, folder: Path, stack: ExitStack, *, has_ipv4: bool) -> None:
+    def __init__(self, name, folder, stack, *, has_ipv4):
         self.name, self._folder, self._stack = name, folder, stack
         number, four = name[-1], f"10.0.0.1{name[-1]}"
         hosts = ["127.0.0.1 localhost", "::1 localhost"]
@@ -61,18 +59,18 @@ class Pod:
         setup += " nodad" + f"; ip addr add {four}/24 dev eth0" * has_ipv4
         assert self.start("sh", "-ec", setup).wait() == 0
 
-    def start(self, *command: str, **variables: str) -> subprocess.Popen[bytes]:
+    def start(self, *command, **variables):
         """Starts a container."""
         environment = {"PATH": os.environ["PATH"], "HOME": str(self._folder), **variables}
         process = subprocess.Popen([*self._enter, *command], env=environment)
         self._end_later(process)
         return process
 
-    def _end_later(self, process: subprocess.Popen[bytes]) -> None:
+    def _end_later(self, process):
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
 
-    def start_couchdb(self, home: Path, containers: dict[str, Any], chart_ini: str) -> None:
+    def start_couchdb(self, home, containers, chart_ini):
         """Runs the chart's first container, and starts CouchDB as the official image would."""
         folder, local_d = self._folder, str(self._folder / "local.d")
         script = containers["copy-config"]["command"][-1].replace(LOCAL_D, f"{folder}/image")
@@ -99,7 +97,7 @@ class Pod:
             COUCHDB_INI_FILES=" ".join(map(str, [f"{home}/etc/default.ini", *files])),
         )
 
-    def ask(self, path: str, method: str = "GET", port: int = 5984) -> requests.Response | None:
+    def ask(self, path, method="GET", port=5984):
         """Sends a request to the pod's first address, as the kubelet's probes do."""
         with suppress(requests.ConnectionError):
             url = f"http://[{ADDRESSES[self.name]}]:{port}{path}"
@@ -108,12 +106,12 @@ class Pod:
 
 
 @pytest.fixture
-def stack() -> Iterator[ExitStack]:
+def stack():
     with ExitStack() as stack:
         yield stack
 
 
-def serve_api(objects: dict[str, Any], stack: ExitStack) -> str:
+def serve_api(objects, stack):
     """Serves the StatefulSet, its Service and the pods' addresses, and returns the URL."""
     api, loop = KubernetesApi(), Loop()
     stack.callback(loop.close)
@@ -134,9 +132,7 @@ def serve_api(objects: dict[str, Any], stack: ExitStack) -> str:
 @pytest.mark.slow
 @pytest.mark.own_network(BRIDGE)
 @pytest.mark.parametrize("has_ipv4", [False, True], ids=["only IPv6", "both families"])
-def test_the_pods_form_a_cluster(
-    real_home: Path, tmp_path: Path, stack: ExitStack, has_ipv4: bool
-) -> None:
+def test_the_pods_form_a_cluster(real_home, tmp_path, stack, has_ipv4):
     values = "ipv6=true", "config.couchdb.uuid=abc", "metrics.clients[0].ipBlock.cidr=::/0"
     objects = render(CLUSTER_CHART, *values)
     spec = objects["StatefulSet/db-couchdb"]["spec"]["template"]["spec"]

@@ -16,7 +16,6 @@ from tests.support.manifests.examples import (
     FOLDERS,
     OUR_IMAGE,
     STATEFULSETS,
-    Document,
     container,
     documents,
     find,
@@ -28,12 +27,12 @@ PODS = [document for document in documents() if document.pod]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("document", documents(), ids=str)
-def test_manifests_are_valid_for_all_supported_versions(document: Document) -> None:
+def test_manifests_are_valid_for_all_supported_versions(document):
     if "snapshot.storage" not in document.content["apiVersion"]:  # not part of Kubernetes
         validate(document.content)
 
 
-def test_names_are_valid() -> None:
+def test_names_are_valid():
     """Placeholders must be valid, too, because tools check them before they are replaced."""
     text = "\n".join(
         path.read_text()
@@ -48,17 +47,17 @@ def test_names_are_valid() -> None:
 
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="needs kubectl")
 @pytest.mark.parametrize("folder", FOLDERS)
-def test_kubectl_accepts_the_kustomization(folder: str) -> None:
+def test_kubectl_accepts_the_kustomization(folder):
     subprocess.run(["kubectl", "kustomize", EXAMPLES / folder], check=True)
 
 
-def test_pods_meet_the_restricted_standard() -> None:
+def test_pods_meet_the_restricted_standard():
     pods = [document.pod for document in PODS if document.pod]
     assert [violation for pod in pods for violation in violations(pod)] == []
 
 
 @pytest.mark.parametrize("folder", STATEFULSETS)
-def test_the_network_policy_opens_the_right_ports(folder: str) -> None:
+def test_the_network_policy_opens_the_right_ports(folder):
     """Nodes can reach each other's Erlang ports. couchdiscover and clients can reach only 5984."""
     policy = find(folder, "NetworkPolicy", "couchdb")["spec"]
     inside = {5984} if folder in ("initcontainer", "poststart") else set()
@@ -79,7 +78,7 @@ def test_the_network_policy_opens_the_right_ports(folder: str) -> None:
         assert ports == ({4369, 9100} | inside if is_node else client), str(document)
 
 
-def test_each_folder_has_its_own_rbac_objects() -> None:
+def test_each_folder_has_its_own_rbac_objects():
     """So you can delete one example and keep another. ``initcontainer`` and ``poststart`` may share
     theirs, since you can apply only one of them."""
     owners: dict[tuple[str, str], set[str]] = {}
@@ -91,13 +90,13 @@ def test_each_folder_has_its_own_rbac_objects() -> None:
     assert {key: folders for key, folders in owners.items() if len(folders) > 1} == {}
 
 
-def test_only_the_restore_has_sort_options() -> None:
+def test_only_the_restore_has_sort_options():
     """`kubectl apply` prints a warning for them. A restore must isolate the clone first."""
     texts = {folder: (EXAMPLES / folder / "kustomization.yaml").read_text() for folder in FOLDERS}
     assert [folder for folder, text in texts.items() if "sortOptions" in text] == ["restore"]
 
 
-def test_the_image_is_set_in_one_place() -> None:
+def test_the_image_is_set_in_one_place():
     """Each kustomization whose own files name our image includes the folder ``image``."""
     for folder in {document.path.parent for document in PODS} - {EXAMPLES / "compose"}:
         content = yaml.safe_load((folder / "kustomization.yaml").read_text())
@@ -109,14 +108,14 @@ def test_the_image_is_set_in_one_place() -> None:
 
 
 @pytest.mark.parametrize("folder", STATEFULSETS)
-def test_erlangs_memory_does_not_depend_on_the_container_runtime(folder: str) -> None:
+def test_erlangs_memory_does_not_depend_on_the_container_runtime(folder):
     couchdb = container(find(folder, "StatefulSet")["spec"]["template"], "couchdb")
     (flags,) = (each["value"] for each in couchdb["env"] if each["name"] == "ERL_FLAGS")
     assert "+Q 65536" in flags
 
 
 @pytest.mark.parametrize("folder", ["job", "restore"])
-def test_a_job_is_repeated_only_if_that_can_help(folder: str) -> None:
+def test_a_job_is_repeated_only_if_that_can_help(folder):
     rules = find(folder, "Job")["spec"]["podFailurePolicy"]["rules"]
     assert [rule["onExitCodes"]["values"] for rule in rules if "onExitCodes" in rule] == [
         [2, 3, 5, 6]

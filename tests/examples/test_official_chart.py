@@ -7,9 +7,6 @@ which we can check only if E2E_COUCHDB_CHART names the real official chart.
 import json
 import os
 import re
-from collections.abc import Iterator
-from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -25,7 +22,7 @@ VALUES = text_below(GUIDE.read_text(), "the-official-charts-values")
 TABLE = rows(VALUES, "| official value |")
 
 
-def list_after(words: str) -> list[str]:
+def list_after(words):
     """Returns the values that the guide lists between these words and the end of their sentence."""
     return code(re.split(r"\.\s", " ".join(VALUES.split()).split(words)[1])[0])
 
@@ -35,7 +32,7 @@ OFFICIAL_VALUES = [key for theirs, _ in TABLE for key in code(theirs)]
 OFFICIAL_VALUES += SAME_NAMES + list_after("no counterpart")
 
 
-def is_our_value(key: str) -> bool:
+def is_our_value(key):
     """Whether our schema accepts a key such as ``storage.size``."""
     chart = CHART if key.startswith("couchdiscover.") else CLUSTER_CHART
     schema = json.loads((chart / "values.schema.json").read_text())
@@ -55,17 +52,17 @@ def is_our_value(key: str) -> bool:
     return True
 
 
-def test_the_guide_names_only_values_of_our_schema() -> None:
+def test_the_guide_names_only_values_of_our_schema():
     assert not any(map(is_our_value, ["clusterSize", "storage.class", "secretKeys.login"]))
     ours = SAME_NAMES + [key for _, ours in TABLE for key in code(ours)]
     assert [key for key in ours if not is_our_value(key)] == []
 
 
-def test_each_official_value_is_listed_once() -> None:
+def test_each_official_value_is_listed_once():
     assert len(OFFICIAL_VALUES) == len(set(OFFICIAL_VALUES))
 
 
-def leaves(values: dict[str, Any], prefix: str = "") -> Iterator[str]:
+def leaves(values, prefix=""):
     """Yields the dotted keys of all values that contain no further keys."""
     for name, value in values.items():
         if value and isinstance(value, dict):
@@ -75,7 +72,7 @@ def leaves(values: dict[str, Any], prefix: str = "") -> Iterator[str]:
 
 
 @pytest.mark.skipif(not os.getenv("E2E_COUCHDB_CHART"), reason="needs the real official chart")
-def test_the_guide_has_exactly_the_values_of_the_official_chart() -> None:
+def test_the_guide_has_exactly_the_values_of_the_official_chart():
     """Commented values are found in the templates. A listed value also stands for its subkeys."""
     official = set(leaves(yaml.safe_load((OFFICIAL_CHART / "values.yaml").read_text())))
     for template in (OFFICIAL_CHART / "templates").iterdir():
@@ -100,7 +97,7 @@ helm() { echo "helm $*"; }
 """
 
 
-def statefulset_with(**source: object) -> str:
+def statefulset_with(**source):
     """Returns a StatefulSet whose pods get their password from this source."""
     container = {"env": [{"name": "COUCHDB_PASSWORD", **source}]}
     return json.dumps({"spec": {"template": {"spec": {"containers": [container]}}}})
@@ -126,9 +123,7 @@ SAFE = {
     ],
 )
 @pytest.mark.usefixtures("each_shell")
-def test_a_release_is_uninstalled_only_if_its_data_and_secret_stay(
-    danger: dict[str, str], tmp_path: Path
-) -> None:
+def test_a_release_is_uninstalled_only_if_its_data_and_secret_stay(danger, tmp_path):
     blocks = block_of(GUIDE, "volumes=") + block_of(GUIDE, "if [")
     pasted = Shell(tmp_path, prelude=KUBECTL).paste(blocks, **SAFE | danger)
     assert ("helm uninstall" in pasted.out) is not bool(danger)

@@ -4,16 +4,14 @@ The containers and scripts of ``examples/`` run in the sandbox, so no Kubernetes
 """
 
 import subprocess
-from pathlib import Path
 
 import pytest
 import yaml
 
 from tests.support.manifests.examples import EXAMPLES, container, containers, documents, find
-from tests.support.running.processes import PASSWORD, Result
+from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import fork_server, form_cluster, run
 from tests.support.setups.nodes import (
-    Make,
     ask,
     assert_ready,
     fail_requests,
@@ -22,17 +20,16 @@ from tests.support.setups.nodes import (
     put,
     start_in_order,
 )
-from tests.support.setups.sandbox import Sandbox
 
 CREDENTIALS = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
 
 
-def credentials(sandbox: Sandbox) -> dict[str, str]:
+def credentials(sandbox):
     """Returns the variables that the examples set with ``secretKeyRef``."""
     return CREDENTIALS | {"COUCHDB_PASSWORD": sandbox.deployment.password}
 
 
-def play(sandbox: Sandbox, folder: str, pod: str | None = None) -> Result:
+def play(sandbox, folder, pod=None):
     """Runs couchdiscover with the arguments in a folder, and with the permissions of its Role."""
     sandbox.api.allow_only(find(folder, "Role")["rules"])
     (arguments,) = (
@@ -47,7 +44,7 @@ def play(sandbox: Sandbox, folder: str, pod: str | None = None) -> Result:
 
 
 @pytest.mark.parametrize("folder", ["job", "initcontainer"])
-def test_examples_that_form_a_cluster(make_sandbox: Make, folder: str) -> None:
+def test_examples_that_form_a_cluster(make_sandbox, folder):
     sandbox = start_in_order(make_sandbox(3))
     for pod in sandbox.pods if folder == "initcontainer" else [None]:
         assert play(sandbox, folder, pod).code == 0
@@ -55,11 +52,11 @@ def test_examples_that_form_a_cluster(make_sandbox: Make, folder: str) -> None:
 
 
 @pytest.mark.parametrize("folder", ["cronjob", "app", "ci"])
-def test_examples_that_need_a_cluster(make_sandbox: Make, folder: str) -> None:
+def test_examples_that_need_a_cluster(make_sandbox, folder):
     assert play(form_cluster(make_sandbox(3)), folder).code == 0
 
 
-def test_the_cron_job_forms_no_cluster(make_sandbox: Make) -> None:
+def test_the_cron_job_forms_no_cluster(make_sandbox):
     """After the loss of all volumes, an empty new cluster would hide the loss."""
     ended = play(make_sandbox(3), "cronjob")
     assert ended.code == 6
@@ -67,7 +64,7 @@ def test_the_cron_job_forms_no_cluster(make_sandbox: Make) -> None:
 
 
 @pytest.mark.in_ci
-def test_restored_volumes(newest_or_real: Make) -> None:
+def test_restored_volumes(newest_or_real):
     sandbox = form_cluster(newest_or_real(3))
     put(sandbox, "couchdb-0", "/orders")
     put(sandbox, "couchdb-0", "/orders/first", {"amount": 1})
@@ -84,7 +81,7 @@ def test_restored_volumes(newest_or_real: Make) -> None:
         *(pytest.param(name, marks=pytest.mark.slow) for name in ("job", "poststart")),
     ],
 )
-def test_a_rehearsal_of_the_files(folder: str, tmp_path: Path) -> None:
+def test_a_rehearsal_of_the_files(folder, tmp_path):
     """Adds the Secret and the ConfigMap that the Job in ``credentials`` would create."""
     secrets = {"COUCHDB_SECRET": "a secret of the test", "COUCHDB_ERLANG_COOKIE": "a-cookie"}
     uuid = {"uuid.ini": f"[couchdb]\nuuid = {'0123456789abcdef' * 2}\n"}
@@ -105,7 +102,7 @@ def test_a_rehearsal_of_the_files(folder: str, tmp_path: Path) -> None:
     assert ended.code == 0, ended.out + ended.err
 
 
-def is_ready(sandbox: Sandbox, pod: str, folder: Path) -> bool:
+def is_ready(sandbox, pod, folder):
     """Runs the script of the readinessProbe, which writes a file in the container."""
     couchdb = container(find("job", "StatefulSet")["spec"]["template"], "couchdb")
     *shell, script = couchdb["readinessProbe"]["exec"]["command"]
@@ -116,7 +113,7 @@ def is_ready(sandbox: Sandbox, pod: str, folder: Path) -> bool:
     return subprocess.run([*shell, script], env=variables, check=False).returncode == 0
 
 
-def test_pods_become_ready_when_they_have_joined(newest_or_real: Make, tmp_path: Path) -> None:
+def test_pods_become_ready_when_they_have_joined(newest_or_real, tmp_path):
     sandbox = newest_or_real(2)
     assert not any(is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods)
     form_cluster(sandbox)
@@ -126,9 +123,7 @@ def test_pods_become_ready_when_they_have_joined(newest_or_real: Make, tmp_path:
 
 
 @pytest.mark.parametrize("status", [404, 500])
-def test_a_pod_is_not_ready_before_its_membership_is_known(
-    make_sandbox: Make, tmp_path: Path, status: int
-) -> None:
+def test_a_pod_is_not_ready_before_its_membership_is_known(make_sandbox, tmp_path, status):
     """An error response also lacks ``decom``, so its absence alone does not prove membership."""
     sandbox = form_cluster(make_sandbox(2))
     intercept(sandbox, fail_requests("couchdb-1", path="/_node/_local/_nodes/", status=status))
@@ -139,9 +134,7 @@ def test_a_pod_is_not_ready_before_its_membership_is_known(
 
 @pytest.mark.moves
 @pytest.mark.slow
-def test_a_drained_pod_that_returns_is_not_ready_before_it_has_joined(
-    newest_or_real: Make, tmp_path: Path
-) -> None:
+def test_a_drained_pod_that_returns_is_not_ready_before_it_has_joined(newest_or_real, tmp_path):
     """Its old volume has the shard maps of the time when it was drained."""
     sandbox = form_cluster(newest_or_real(4))
     assert run(sandbox, "drain", "--replicas", "3").code == 0

@@ -6,7 +6,6 @@ block is correct on its own page. tests/diagnose/test_rollback.py follows the st
 """
 
 import re
-from pathlib import Path
 
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import linked_sections
@@ -18,18 +17,18 @@ REQUEST = re.compile(r"(?<![\w/-])(?:curl(?:_as|_at)?|wget|couch|couchdiscover|h
 """A command that can open a database. couchdiscover does so if it misses the rollback."""
 
 
-def sections_that_read(page: Path, anchor: str) -> set[str]:
+def sections_that_read(page, anchor):
     sections = linked_sections(page, anchor)
     return {name for name, text in sections.items() if any(map(REQUEST.search, shell_blocks(text)))}
 
 
-def test_no_step_after_a_rollback_leads_to_a_read() -> None:
+def test_no_step_after_a_rollback_leads_to_a_read():
     steps = linked_sections(PAGE, "after-a-rollback")["upgrades.md#after-a-rollback"]
     assert "NEW_IMAGE" in steps, "the section must last until 3.3 is gone"
     assert sections_that_read(PAGE, "after-a-rollback") == set()
 
 
-def test_a_read_two_links_away_is_found(tmp_path: Path) -> None:
+def test_a_read_two_links_away_is_found(tmp_path):
     page = tmp_path / "page.md"
     page.write_text("## Steps\n\n1. Take [snapshots](backup.md#snapshots).\n")
     (tmp_path / "backup.md").write_text(

@@ -8,9 +8,7 @@ inside the shell: ``printf``, or the pages' functions ``curl_as`` and ``curl_at`
 import base64
 import re
 import shutil
-from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from pathlib import Path
 from threading import Thread
 from urllib.parse import quote
 
@@ -55,12 +53,12 @@ EXPOSED = re.compile(
 )
 
 
-def exposed_secrets(commands: str) -> list[str]:
+def exposed_secrets(commands):
     """Returns what looks like a secret in an argument, by a variable's name or by an option."""
     return EXPOSED.findall(SAFE.sub("_", commands.replace("\\\n", " ")))
 
 
-def commands_of(path: Path) -> list[str]:
+def commands_of(path):
     """Returns a page's shell blocks and the commands in its sentences, or another file's text."""
     text = path.read_text()
     if path.suffix != ".md":
@@ -68,7 +66,7 @@ def commands_of(path: Path) -> list[str]:
     return shell_blocks(text) + [span for span in code(text) if " " in span]
 
 
-def test_no_command_has_a_secret_in_its_arguments() -> None:
+def test_no_command_has_a_secret_in_its_arguments():
     found = [
         f"{path.relative_to(ROOT)}: {secret}"
         for path in FILES
@@ -102,7 +100,7 @@ def test_a_planted_secret_is_found(command: str) -> None:
     assert exposed_secrets(command)
 
 
-def definition_of(function: str) -> str:
+def definition_of(function):
     """Returns a function of the pages. Raises ValueError if its copies differ."""
     pattern = re.compile(rf"^{function}\(\) \((?: .*|\n(?: .*\n)+\))$", re.MULTILINE)
     blocks = (block for path in FILES for block in commands_of(path))
@@ -113,14 +111,14 @@ def definition_of(function: str) -> str:
 class EchoLogin(BaseHTTPRequestHandler):
     """Responds with the name and the password that it has received."""
 
-    def do_GET(self) -> None:
+    def do_GET(self):
         self.send_response(200)
         self.end_headers()
         self.wfile.write(base64.b64decode(self.headers["Authorization"].removeprefix("Basic ")))
 
 
 @pytest.fixture
-def address() -> Iterator[str]:
+def address():
     with HTTPServer(("127.0.0.1", 0), EchoLogin) as server:
         Thread(target=server.serve_forever, args=[0.01]).start()
         yield f"127.0.0.1:{server.server_port}"
@@ -129,9 +127,7 @@ def address() -> Iterator[str]:
 
 @pytest.mark.usefixtures("each_shell")
 @pytest.mark.parametrize("call", ['curl_as "$LOGIN" "$ADDRESS"', 'curl_at "$URL"'])
-def test_any_password_reaches_the_server_but_not_the_arguments(
-    tmp_path: Path, address: str, call: str
-) -> None:
+def test_any_password_reaches_the_server_but_not_the_arguments(tmp_path, address, call):
     password = " \"a\\n' $b !c %s #:@/ä\t" * 4  # so long that base64 wraps its output
     curl = tmp_path / "curl"
     curl.write_text(f'#!/bin/sh\necho "$@" >arguments\nexec {shutil.which("curl")} "$@"\n')

@@ -25,7 +25,7 @@ UNPUBLISHED = re.compile(r"is (not )?published|[= ]IMAGE\b|In a clone of this|lo
 
 
 @pytest.fixture
-def copy(tmp_path: Path) -> Path:
+def copy(tmp_path):
     left_out = shutil.ignore_patterns("__pycache__", "tests", "build", ".*_cache")
     for folder in FOLDERS:
         shutil.copytree(ROOT / folder, tmp_path / folder, symlinks=True, ignore=left_out)
@@ -34,25 +34,25 @@ def copy(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def set_owner(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+def set_owner(folder, *arguments):
     command = [sys.executable, str(folder / ".ci" / "set-owner"), *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def texts(folder: Path) -> dict[str, str]:
+def texts(folder):
     files = {str(path.relative_to(folder)): path for path in folder.rglob("*") if path.is_file()}
     return {name: files[name].read_text(errors="replace") for name in files.keys() - OWN_PAGES}
 
 
-def accounts(folder: Path) -> set[str]:
+def accounts(folder):
     return {"".join(match) for text in texts(folder).values() for match in ACCOUNTS.findall(text)}
 
 
-def test_the_files_name_one_account(copy: Path) -> None:
+def test_the_files_name_one_account(copy):
     assert len({account.lower() for account in accounts(copy)}) == 1
 
 
-def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy: Path) -> None:
+def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy):
     assert set_owner(copy, OWNER).returncode == 0
     assert accounts(copy) == {OWNER, OWNER.lower()}
     after = texts(copy)
@@ -67,7 +67,7 @@ def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy: Pat
     assert not any(f"ghcr.io/{OWNER}" in text for text in after.values())
 
 
-def test_it_can_be_repeated_and_corrected(copy: Path) -> None:
+def test_it_can_be_repeated_and_corrected(copy):
     set_owner(copy, OWNER)
     first = texts(copy)
     for owner in (OWNER, "Typo", OWNER):
@@ -76,7 +76,7 @@ def test_it_can_be_repeated_and_corrected(copy: Path) -> None:
     assert texts(copy) == first
 
 
-def test_the_check_fails_for_another_owner_and_changes_nothing(copy: Path) -> None:
+def test_the_check_fails_for_another_owner_and_changes_nothing(copy):
     before = texts(copy)
     assert "name another owner" in set_owner(copy, "--check", "Another-One").stderr
     assert texts(copy) == before
@@ -85,7 +85,7 @@ def test_the_check_fails_for_another_owner_and_changes_nothing(copy: Path) -> No
     assert set_owner(copy, "--check", "Another-One").returncode == 1
 
 
-def test_the_check_finds_a_single_foreign_image(copy: Path) -> None:
+def test_the_check_finds_a_single_foreign_image(copy):
     set_owner(copy, OWNER)
     values = copy / "charts" / "couchdiscover" / "values.yaml"
     values.write_text(values.read_text().replace(OWNER.lower(), "another-one"))
@@ -93,13 +93,13 @@ def test_the_check_finds_a_single_foreign_image(copy: Path) -> None:
 
 
 @pytest.mark.parametrize("owner", ["your.account", "two words", f"{OWNER}0", ""])
-def test_an_impossible_account_is_refused(copy: Path, owner: str) -> None:
+def test_an_impossible_account_is_refused(copy, owner):
     assert "is not a GitHub account" in set_owner(copy, owner).stderr
 
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_one_command_makes_the_next_version(copy: Path) -> None:
+def test_one_command_makes_the_next_version(copy):
     pytest.importorskip("bumpversion", reason="needs the extra `dev`")
     set_owner(copy, OWNER)
     before = texts(copy)

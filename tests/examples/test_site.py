@@ -11,7 +11,6 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from pathlib import Path
 
 import pytest
 
@@ -68,7 +67,7 @@ flowchart LR
 """
 
 
-def build(root: Path, page: str) -> subprocess.CompletedProcess[str]:
+def build(root, page):
     """Builds a site that has this text as its tutorial."""
     (root / "examples").mkdir()
     (root / "docs").mkdir()
@@ -82,7 +81,7 @@ def build(root: Path, page: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=root, env=env, capture_output=True, text=True, check=False)
 
 
-def test_a_page_looks_as_on_github(tmp_path: Path) -> None:
+def test_a_page_looks_as_on_github(tmp_path):
     ended = build(tmp_path, PAGE)
     assert ended.returncode == 0, ended.stderr
     html = (tmp_path / "build/site/tutorial/index.html").read_text().partition("<h1")[2]
@@ -114,13 +113,13 @@ def test_a_page_looks_as_on_github(tmp_path: Path) -> None:
         pytest.param("<details>\n**Bold**\n</details>", "raw Markdown", id="no blank line"),
     ],
 )
-def test_a_broken_page_fails_the_build(tmp_path: Path, page: str, message: str) -> None:
+def test_a_broken_page_fails_the_build(tmp_path, page, message):
     ended = build(tmp_path, page)
     assert ended.returncode != 0
     assert message in ended.stdout + ended.stderr
 
 
-def test_a_package_of_mermaid_with_another_checksum_is_refused(tmp_path: Path) -> None:
+def test_a_package_of_mermaid_with_another_checksum_is_refused(tmp_path):
     (tmp_path / "mermaid.tgz").write_text("changed")
     with pytest.raises(SystemExit, match="has the checksum"):
         scripts.unpack(scripts.MERMAID, tmp_path / "mermaid.tgz")

@@ -8,15 +8,13 @@ import base64
 import copy
 import json
 import shutil
-from collections.abc import Callable, Sequence
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 import yaml
 
 from couchdiscover_sandbox.conda import UnavailableError
-from couchdiscover_sandbox.http import Loop
 from tests.e2e.cluster.programs import HELM_3
 from tests.support.manifests.helm import CLUSTER_CHART, example_values, program, render
 from tests.support.manifests.jobs import rules_of
@@ -40,7 +38,7 @@ _INSTALLED: dict[tuple[str, ...], list[Any]] = {}
 
 
 @pytest.fixture
-def cluster(loop: Loop, tmp_path: Path) -> FakeCluster:
+def cluster(loop, tmp_path):
     """An empty namespace."""
     try:
         program()
@@ -49,13 +47,13 @@ def cluster(loop: Loop, tmp_path: Path) -> FakeCluster:
     return FakeCluster(loop, tmp_path)
 
 
-def events_of(obj: Any) -> list[str]:
+def events_of(obj):
     """Returns the events at which a hook runs, or nothing for an ordinary object."""
     events: str = obj["metadata"].get("annotations", {}).get("helm.sh/hook", "")
     return events.split(",") if events else []
 
 
-def jobs_at(operation: str, objects: Sequence[Any]) -> set[str]:
+def jobs_at(operation, objects):
     """Returns the hook Jobs that Helm runs in an "install", "upgrade" or "rollback"."""
     return {
         obj["metadata"]["name"].removeprefix("db-couchdiscover-")
@@ -64,12 +62,12 @@ def jobs_at(operation: str, objects: Sequence[Any]) -> set[str]:
     }
 
 
-def receipt_in(objects: Sequence[Any]) -> Any:
+def receipt_in(objects):
     (receipt,) = (o for o in objects if o["kind"] == "ConfigMap" and "post-upgrade" in events_of(o))
     return receipt
 
 
-def store_receipt(cluster: FakeCluster, objects: Sequence[Any]) -> None:
+def store_receipt(cluster, objects):
     """Stores it as that of revision 0, because the next revision is rendered as 1 again."""
     receipt = cluster.objects[RECEIPT] = copy.deepcopy(receipt_in(objects))
     assert receipt["data"]["revision"] == "1"
@@ -77,24 +75,24 @@ def store_receipt(cluster: FakeCluster, objects: Sequence[Any]) -> None:
     receipt["metadata"]["creationTimestamp"] = CREATED
 
 
-def put(key: str, value: object = None, **metadata: object) -> Change:
+def put(key, value=None, **metadata):
     """Returns a change that adds the object ``KIND/NAME``, with ``value`` as its data."""
     obj = {"metadata": {"name": key.partition("/")[2], **metadata}, "data": value}
     return lambda objects: objects.update({key: copy.deepcopy(obj)})
 
 
-def put_secret(key: str, password: str = "in-the-secret") -> Change:
+def put_secret(key, password="in-the-secret"):
     return put(key, dict.fromkeys(KEYS, base64.b64encode(password.encode()).decode()))
 
 
-def delete(key: str) -> Change:
+def delete(key):
     return lambda objects: objects.pop(key)
 
 
-def edit(key: str, path: str, value: object) -> Change:
+def edit(key, path, value):
     """Returns a change that sets a field such as ``spec.replicas``."""
 
-    def change(objects: Objects) -> None:
+    def change(objects):
         *parents, last = (int(part) if part.isdecimal() else part for part in path.split("."))
         parent = objects[key]
         for part in parents:
@@ -104,12 +102,12 @@ def edit(key: str, path: str, value: object) -> Change:
     return change
 
 
-def generation(number: int) -> list[Change]:
+def generation(number):
     paths = ("metadata.generation", "status.observedGeneration")
     return [edit(STATEFULSET, path, number) for path in paths]
 
 
-def install(cluster: FakeCluster, *values: str) -> None:
+def install(cluster, *values):
     """Fills the empty namespace as a successful installation does."""
     if values not in _INSTALLED:
         _INSTALLED[values] = cluster.render(CLUSTER_CHART, *values)
@@ -125,9 +123,7 @@ def install(cluster: FakeCluster, *values: str) -> None:
         change(cluster.objects)
 
 
-def case(
-    name: str, jobs: Sequence[str], *steps: str | Change, before: Sequence[str] = ()
-) -> object:
+def case(name, jobs, *steps, before=()):
     """A row of a table. Each step is a new value or a change of the cluster, and ``before`` are the
     values that the release has had since its installation."""
     values = [step for step in steps if isinstance(step, str)]
@@ -209,13 +205,7 @@ UPGRADES = [
 
 
 @pytest.mark.parametrize(("jobs", "before", "values", "changes"), INSTALLATIONS)
-def test_the_jobs_of_an_installation(
-    cluster: FakeCluster,
-    jobs: set[str],
-    before: list[str],
-    values: list[str],
-    changes: list[Change],
-) -> None:
+def test_the_jobs_of_an_installation(cluster, jobs, before, values, changes):
     for change in changes:
         change(cluster.objects)
     objects = cluster.render(CLUSTER_CHART, *before, *values)
@@ -224,13 +214,7 @@ def test_the_jobs_of_an_installation(
 
 
 @pytest.mark.parametrize(("jobs", "before", "values", "changes"), UPGRADES)
-def test_the_jobs_of_an_upgrade(
-    cluster: FakeCluster,
-    jobs: set[str],
-    before: list[str],
-    values: list[str],
-    changes: list[Change],
-) -> None:
+def test_the_jobs_of_an_upgrade(cluster, jobs, before, values, changes):
     install(cluster, *before)
     for change in changes:
         change(cluster.objects)
@@ -239,7 +223,7 @@ def test_the_jobs_of_an_upgrade(
     assert jobs_at("rollback", objects) == {*ALL}
 
 
-def test_the_receipt_of_an_upgrade_is_only_for_its_statefulset(cluster: FakeCluster) -> None:
+def test_the_receipt_of_an_upgrade_is_only_for_its_statefulset(cluster):
     install(cluster)
     store_receipt(cluster, cluster.render(CLUSTER_CHART, UPGRADE, "config.log.level=notice"))
     for change in generation(2):
@@ -250,7 +234,7 @@ def test_the_receipt_of_an_upgrade_is_only_for_its_statefulset(cluster: FakeClus
     assert jobs_at("upgrade", cluster.render(*again)) == {*ALL}
 
 
-def test_a_parent_chart_skips_hooks_too(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_a_parent_chart_skips_hooks_too(cluster, tmp_path):
     parent = tmp_path / "parent"
     shutil.copytree(CLUSTER_CHART, parent / "charts" / CLUSTER_CHART.name)
     dependencies = [{"name": CLUSTER_CHART.name, "version": "*"}]
@@ -260,7 +244,7 @@ def test_a_parent_chart_skips_hooks_too(cluster: FakeCluster, tmp_path: Path) ->
     assert jobs_at("upgrade", cluster.render(parent, UPGRADE, "appImage=newer")) == set()
 
 
-def test_without_a_cluster_all_jobs_run_and_there_is_no_receipt(cluster: FakeCluster) -> None:
+def test_without_a_cluster_all_jobs_run_and_there_is_no_receipt(cluster):
     """Argo CD renders the chart in this way."""
     objects = render(CLUSTER_CHART)
     for operation in ("install", "upgrade", "rollback"):
@@ -269,7 +253,7 @@ def test_without_a_cluster_all_jobs_run_and_there_is_no_receipt(cluster: FakeClu
 
 
 @pytest.mark.parametrize("is_upgrade", [False, True], ids=["installation", "upgrade"])
-def test_no_ordinary_object_depends_on_the_cluster(cluster: FakeCluster, is_upgrade: bool) -> None:
+def test_no_ordinary_object_depends_on_the_cluster(cluster, is_upgrade):
     values = [example_values("strict"), "databases={orders}", *VAULT, UUID]
     if is_upgrade:
         install(cluster, *values)
@@ -279,7 +263,7 @@ def test_no_ordinary_object_depends_on_the_cluster(cluster: FakeCluster, is_upgr
     assert [obj for obj in live if not events_of(obj)] == ordinary
 
 
-def test_nothing_is_derived_from_a_password(cluster: FakeCluster) -> None:
+def test_nothing_is_derived_from_a_password(cluster):
     install(cluster)
     objects = cluster.render(CLUSTER_CHART, UPGRADE)
     assert cluster.objects[SECRET]["data"]["COUCHDB_PASSWORD"] not in json.dumps(objects)
@@ -287,7 +271,7 @@ def test_nothing_is_derived_from_a_password(cluster: FakeCluster) -> None:
     assert cluster.render(CLUSTER_CHART, UPGRADE) == objects
 
 
-def test_the_receipt_is_removed_first_and_written_last(cluster: FakeCluster) -> None:
+def test_the_receipt_is_removed_first_and_written_last(cluster):
     objects = cluster.render(CLUSTER_CHART)
     receipt = receipt_in(objects)["metadata"]
     (removal,) = (obj["metadata"] for obj in objects if "post-delete" in events_of(obj))
@@ -304,7 +288,7 @@ def test_the_receipt_is_removed_first_and_written_last(cluster: FakeCluster) -> 
 
 
 @pytest.mark.slow  # it downloads a second Helm
-def test_helm_3_reads_only_what_a_deployer_must_be_allowed_to_read(cluster: FakeCluster) -> None:
+def test_helm_3_reads_only_what_a_deployer_must_be_allowed_to_read(cluster):
     """A deployer needs each permission that the chart's Roles grant. Unlike Helm 4, Helm 3 sends no
     requests of its own here."""
     values = [*VAULT, "secretKeys.erlangCookie="]

@@ -8,7 +8,6 @@ import os
 import re
 import subprocess
 import tempfile
-from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import permutations
 from pathlib import Path
@@ -32,11 +31,11 @@ class Values:
     sub_path: str = ""
     folder: str = ""
 
-    def __str__(self) -> str:
+    def __str__(self):
         return f"subPath '{self.sub_path}' and ./data{self.folder}"
 
     @property
-    def place(self) -> str:
+    def place(self):
         """The folder of the volume in which CouchDB has its data."""
         return f"{self.sub_path}{self.folder}".strip("/")
 
@@ -52,17 +51,17 @@ VALUES = [
 
 
 @pytest.fixture
-def volume() -> Iterator[Path]:
+def volume():
     with tempfile.TemporaryDirectory() as name:  # other users cannot enter pytest's folders
         yield Path(name)
 
 
-def put(volume: Path, place: str, file: str = MAPS) -> None:
+def put(volume, place, file=MAPS):
     (volume / place / file).parent.mkdir(parents=True, exist_ok=True)
     (volume / place / file).touch()
 
 
-def check(volume: Path, values: Values, mode: int = 0o777) -> str:
+def check(volume, values, mode=0o777):
     """Returns the refusal, or "" if CouchDB may start."""
     data = volume / values.sub_path
     data.mkdir(parents=True, exist_ok=True)  # as the kubelet does
@@ -81,7 +80,7 @@ def check(volume: Path, values: Values, mode: int = 0o777) -> str:
 
 
 @pytest.mark.parametrize("values", VALUES, ids=str)
-def test_a_new_volume_passes_and_so_does_its_data(volume: Path, values: Values) -> None:
+def test_a_new_volume_passes_and_so_does_its_data(volume, values):
     assert check(volume, values) == ""
     put(volume, values.place)
     assert check(volume, values) == ""
@@ -89,9 +88,7 @@ def test_a_new_volume_passes_and_so_does_its_data(volume: Path, values: Values) 
 
 @pytest.mark.parametrize("file", [MAPS, SHARD], ids=["shard maps", "only shard files"])
 @pytest.mark.parametrize(("old", "new"), [*permutations(VALUES, 2)], ids=str)
-def test_each_change_is_refused_and_its_advice_works(
-    volume: Path, old: Values, new: Values, file: str
-) -> None:
+def test_each_change_is_refused_and_its_advice_works(volume, old, new, file):
     put(volume, old.place, file)
     refusal = check(volume, new)
     (sub_path,) = re.findall(r'Set storage.subPath to "(.*?)"', refusal)
@@ -102,7 +99,7 @@ def test_each_change_is_refused_and_its_advice_works(
     assert check(volume, advised) == ""
 
 
-def test_files_that_were_moved_aside_get_advice_for_one_pod(volume: Path) -> None:
+def test_files_that_were_moved_aside_get_advice_for_one_pod(volume):
     """The user wants one node refilled. A new subPath would concern all pods."""
     put(volume, "old")
     assert "rename their folder so that it begins with a dot" in check(volume, Values())
@@ -110,16 +107,14 @@ def test_files_that_were_moved_aside_get_advice_for_one_pod(volume: Path) -> Non
     assert check(volume, Values()) == ""
 
 
-def test_a_volume_of_another_user_is_refused(volume: Path) -> None:
+def test_a_volume_of_another_user_is_refused(volume):
     put(volume, "")
     assert "chown -R" in check(volume, Values(), mode=0o555)
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
 @pytest.mark.parametrize("has_data", [True, False], ids=["with data", "without data"])
-def test_a_full_disk_is_named_and_only_stops_a_node_without_data(
-    volume: Path, has_data: bool
-) -> None:
+def test_a_full_disk_is_named_and_only_stops_a_node_without_data(volume, has_data):
     if has_data:
         put(volume, "")
     (volume / ".write-test").symlink_to("/dev/full")
@@ -134,9 +129,7 @@ def test_a_full_disk_is_named_and_only_stops_a_node_without_data(
 
 @pytest.mark.parametrize("label", ["", "couchdb-0"], ids=["plain", "with --keep-labels"])
 @pytest.mark.parametrize("source", ["chart", "example"])
-def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(
-    volume: Path, source: str, label: str
-) -> None:
+def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(volume, source, label):
     objects = render(CLUSTER_CHART).values() if source == "chart" else yaml.safe_load_all(EXAMPLE)
     (statefulset,) = (obj for obj in objects if obj["kind"] == "StatefulSet")
     command = statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"]
@@ -148,8 +141,8 @@ def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(
     assert not any(volume.iterdir())
 
 
-def test_every_start_is_closed_unless_the_user_has_saved_a_mode(tmp_path: Path) -> None:
-    def prepared_file() -> bytes:
+def test_every_start_is_closed_unless_the_user_has_saved_a_mode(tmp_path):
+    def prepared_file():
         script = CLUSTER_CHART / "files" / "start-closed.sh"
         variables = {"PATH": os.defpath, "LOCAL_D": str(tmp_path)}
         subprocess.run(["sh", script], env=variables, check=True)
@@ -165,7 +158,7 @@ def test_every_start_is_closed_unless_the_user_has_saved_a_mode(tmp_path: Path) 
 
 
 @pytest.mark.parametrize(("mode", "is_ours"), [("false", True), ("true", False), ("nolb", False)])
-def test_a_mode_in_the_values_does_not_get_our_owner(mode: str, is_ours: bool) -> None:
+def test_a_mode_in_the_values_does_not_get_our_owner(mode, is_ours):
     objects = render(CLUSTER_CHART, f"config.couchdb.maintenance_mode={mode}")
     pod = objects["StatefulSet/db-couchdb"]["spec"]["template"]["spec"]
     assert (OUR_FILE in str(pod["initContainers"])) is is_ours
@@ -173,9 +166,7 @@ def test_a_mode_in_the_values_does_not_get_our_owner(mode: str, is_ours: bool) -
 
 
 @pytest.mark.parametrize("saved", ["", "true"])
-def test_the_example_starts_closed_unless_the_user_has_saved_a_mode(
-    volume: Path, saved: str
-) -> None:
+def test_the_example_starts_closed_unless_the_user_has_saved_a_mode(volume, saved):
     (statefulset,) = (obj for obj in yaml.safe_load_all(EXAMPLE) if obj["kind"] == "StatefulSet")
     command = statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"]
     (volume / "docker.ini").write_text(f"[couchdb]\nmaintenance_mode = {saved}\n")
@@ -184,7 +175,7 @@ def test_the_example_starts_closed_unless_the_user_has_saved_a_mode(
     assert (volume / OUR_FILE).read_bytes() == (b"" if saved else START_CLOSED)
 
 
-def first_script(source: str) -> str:
+def first_script(source):
     objects = (
         render(CLUSTER_CHART).values()
         if source == "chart"
@@ -194,7 +185,7 @@ def first_script(source: str) -> str:
     return str(statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"][-1])
 
 
-def prepare(source: str, folder: Path, release: str = "3.5.2", place: str = "prod") -> str:
+def prepare(source, folder, release="3.5.2", place="prod"):
     """Runs a pod's first container on the volume ``folder/data``, and returns its errors."""
     for path in ("data", "local.d", "image/etc/local.d", f"image/lib/couch-{release}"):
         (folder / path).mkdir(parents=True, exist_ok=True)
@@ -215,15 +206,15 @@ def prepare(source: str, folder: Path, release: str = "3.5.2", place: str = "pro
     [("3.3.3", True, True), ("3.3.3", False, False), ("3.4.3", True, False)],
 )
 def test_a_release_that_would_empty_the_files_does_not_start(
-    tmp_path: Path, source: str, release: str, has_marker: bool, refuses: bool
-) -> None:
+    tmp_path, source, release, has_marker, refuses
+):
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / ("couchdiscover-xxhash.couch" if has_marker else MAPS)).touch()
     assert ("would empty the files" in prepare(source, tmp_path, release)) is refuses
 
 
-def test_a_volume_keeps_its_node_away_from_each_other_place(tmp_path: Path) -> None:
-    def blocked_in(place: str) -> set[str]:
+def test_a_volume_keeps_its_node_away_from_each_other_place(tmp_path):
+    def blocked_in(place):
         assert prepare("chart", tmp_path, place=place) == ""
         return set(re.findall(r'"db-7\.nodes\.(\w+)', (tmp_path / "local.d/inetrc").read_text()))
 

@@ -10,13 +10,13 @@ from random import Random
 import pytest
 
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import QUICK, Make, publish_address
+from tests.support.setups.nodes import QUICK, publish_address
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("finished", [False, True])
-def test_a_pods_old_address_belongs_to_another_cluster(make_sandbox: Make, finished: bool) -> None:
+def test_a_pods_old_address_belongs_to_another_cluster(make_sandbox, finished):
     """The EndpointSlices are outdated. The two clusters must not be joined."""
     sandbox = make_sandbox(3)
     other = make_sandbox(3, namespace="staging", beside=sandbox)
@@ -32,7 +32,7 @@ def test_a_pods_old_address_belongs_to_another_cluster(make_sandbox: Make, finis
     assert other.writes()[before:] == []
 
 
-def test_slices_of_another_kubernetes_cluster(make_sandbox: Make) -> None:
+def test_slices_of_another_kubernetes_cluster(make_sandbox):
     """Tools that share Services between clusters add slices with the same pod names."""
     sandbox = make_sandbox(3)
     other = make_sandbox(3, namespace="elsewhere", beside=sandbox)
@@ -53,9 +53,7 @@ def test_slices_of_another_kubernetes_cluster(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("draw", range(5))
-def test_addresses_in_foreign_endpoint_slices_get_no_requests(
-    make_sandbox: Make, draw: int
-) -> None:
+def test_addresses_in_foreign_endpoint_slices_get_no_requests(make_sandbox, draw):
     """Requests only go to addresses that Kubernetes' own controller has published."""
     random = Random(draw)
     sandbox = make_sandbox(3)

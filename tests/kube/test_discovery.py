@@ -6,8 +6,6 @@ Kubernetes objects. The tests use objects that were recorded from a real API ser
 
 import re
 import socket
-from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,7 +19,7 @@ from couchdiscover.kube.objects import Container, Data, parse
 from couchdiscover.kube.target import Target, find_target
 from couchdiscover.kube.topology import Topology
 from couchdiscover.settings import Scope, Settings
-from couchdiscover_sandbox.http import Loop, Response
+from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.kubernetes import kubeconfig
 from tests.support.setups.kubernetes import KubernetesApi
 from tests.support.stubs.api import connect_kube
@@ -37,7 +35,7 @@ Object = dict[str, Any]
 class Environment:
     """A simulated API server with the recorded objects."""
 
-    def __init__(self, loop: Loop, folder: Path) -> None:
+    def __init__(self, loop, folder):
         self.api = KubernetesApi()
         for name in ("statefulset-5-all-ready", "secret", "configmap"):
             self.api.put(recorded(name))
@@ -48,14 +46,14 @@ class Environment:
         self.config = folder / "kubeconfig"
         self.config.write_text(kubeconfig(self.api.serve(loop), "couch"))
 
-    def put(self, kind: str, name: str, **more: Any) -> None:
+    def put(self, kind, name, **more):
         self.api.put({"kind": kind, "metadata": {"name": name, "namespace": "couch"}, **more})
 
-    def publish(self, slices: Object) -> None:
+    def publish(self, slices):
         for part in slices["items"]:
             self.api.put({"kind": "EndpointSlice", **part})
 
-    def change(self, *, env: list[Object] | None = None, **patch: Any) -> None:
+    def change(self, *, env=None, **patch):
         """Merges a patch into the StatefulSet, and replaces its container's variables. An empty
         ``env`` also removes ``envFrom``."""
         changed = merged(self.api.get("StatefulSet", "couch", "couchdb"), patch)
@@ -66,35 +64,35 @@ class Environment:
                 del container["envFrom"]
         self.api.put(changed)
 
-    def kube(self) -> Kube:
+    def kube(self):
         return connect_kube(Settings(kubeconfig=str(self.config), request_timeout=30))
 
-    def discover(self, *, own: bool = False, **options: Any) -> Discovery:
+    def discover(self, *, own=False, **options):
         selected = Target("couch", "couchdb", OWN if own else None, "cluster.local")
         return Discovery(self.kube(), Settings(**options), selected)
 
 
-def merged(obj: Object, patch: Object) -> Object:
+def merged(obj, patch):
     deep = {k: merged(obj.get(k) or {}, v) for k, v in patch.items() if isinstance(v, dict)}
     return {**obj, **patch, **deep}
 
 
 @pytest.fixture
-def kubernetes(loop: Loop, tmp_path: Path) -> Iterator[Environment]:
+def kubernetes(loop, tmp_path):
     environment = Environment(loop, tmp_path)
     yield environment
     environment.api.stop()
 
 
-def addresses(discovery: Discovery) -> dict[str, str]:
+def addresses(discovery):
     return {pod.name: ", ".join(map(str, pod.addresses)) for pod in discovery.topology().expected}
 
 
-def literals(**values: str) -> list[Object]:
+def literals(**values):
     return [{"name": name, "value": value} for name, value in values.items()]
 
 
-def from_secret(variable: str, key: str = "cookieAuthSecret", **more: Any) -> Object:
+def from_secret(variable, key="cookieAuthSecret", **more):
     return {
         "name": variable,
         "valueFrom": {"secretKeyRef": {"name": "couchdb", "key": key, **more}},
@@ -104,13 +102,13 @@ def from_secret(variable: str, key: str = "cookieAuthSecret", **more: Any) -> Ob
 # --- the StatefulSet ---
 
 
-def rolling(strategy: Object, **status: Any) -> Object:
+def rolling(strategy, **status):
     """A rollout in which one of three pods has the new revision."""
     default = {"observedGeneration": 1, "updateRevision": "new", "updatedReplicas": 1}
     return {"status": default | status, "spec": {"updateStrategy": strategy}}
 
 
-def init(*command: str) -> Object:
+def init(*command):
     """An initContainer with couchdiscover's image, which runs in the pod itself."""
     container = {"name": "setup", "image": "example.com/couchdiscover:1", "command": command}
     return {"own": True, "spec": {"template": {"spec": {"initContainers": [container]}}}}
@@ -185,9 +183,7 @@ def init(*command: str) -> Object:
         ),
     ],
 )
-def test_the_statefulset_and_options_yield_a_topology_or_an_error(
-    kubernetes: Environment, changes: Object, expected: Object | str
-) -> None:
+def test_the_statefulset_and_options_yield_a_topology_or_an_error(kubernetes, changes, expected):
     """``expected`` has values of the topology, or a part of the error message."""
     patch = {key: value for key, value in changes.items() if key in ("env", "spec", "status")}
     kubernetes.change(**patch)
@@ -200,7 +196,7 @@ def test_the_statefulset_and_options_yield_a_topology_or_an_error(
         assert {key: getattr(topology, key) for key in expected} == expected
 
 
-def test_a_template_with_which_no_pod_can_start(kubernetes: Environment) -> None:
+def test_a_template_with_which_no_pod_can_start(kubernetes):
     """If a pod is Ready, the template works, unless it was changed later."""
     container = {"name": "couchdb", "image": "couchdb", "securityContext": {"runAsNonRoot": True}}
     template = {"spec": {"containers": [container]}}
@@ -225,7 +221,7 @@ HOOK = {"postStart": {"exec": {"command": ["sh", "-c", "exec timeout 130 couchdi
     ],
     ids=["by its name", "by the hook", "it does not start as root", "an unknown image"],
 )
-def test_the_image_for_hooks(image: str, lifecycle: Object, context: Object, obstacle: str) -> None:
+def test_the_image_for_hooks(image, lifecycle, context, obstacle):
     container = parse({"name": "couchdb", "image": image, "lifecycle": lifecycle}, Container)
     found = images.start_obstacle(container, context, {}, {"NODENAME": "set"}.get)
     assert obstacle in found
@@ -238,7 +234,7 @@ def test_the_image_for_hooks(image: str, lifecycle: Object, context: Object, obs
     [["tini", "sleep", "infinity"], ["sh", "-c", "trap 'exit 0' TERM; sleep infinity & wait"]],
     ids=["README", "a script"],
 )
-def test_an_idle_container_is_not_couchdb(image: str, idle: list[str]) -> None:
+def test_an_idle_container_is_not_couchdb(image, idle):
     pod = {
         "initContainers": [{"name": "db", "image": image, "restartPolicy": "Always"}],
         "containers": [{"name": "idle", "image": "couchdb", "command": idle}],
@@ -247,7 +243,7 @@ def test_an_idle_container_is_not_couchdb(image: str, idle: list[str]) -> None:
     assert parsed.container(None).name == "db"
 
 
-def add_container(kubernetes: Environment, place: str, **fields: object) -> None:
+def add_container(kubernetes, place, **fields):
     """Adds a container with couchdiscover's image to ``containers`` or ``initContainers``."""
     changed = kubernetes.api.get("StatefulSet", "couch", "couchdb")
     container = {"name": "join", "image": "example.com/couchdiscover:1", **fields}
@@ -255,7 +251,7 @@ def add_container(kubernetes: Environment, place: str, **fields: object) -> None
     kubernetes.api.put(changed)
 
 
-def refuses_container(discovery: Discovery) -> bool:
+def refuses_container(discovery):
     try:
         discovery.topology()
     except InvalidConfig as error:
@@ -285,7 +281,7 @@ def test_run_as_an_ordinary_container(
     assert not refuses_container(kubernetes.discover()), "a Job"
 
 
-def test_run_as_a_native_sidecar(kubernetes: Environment) -> None:
+def test_run_as_a_native_sidecar(kubernetes):
     add_container(kubernetes, "initContainers", restartPolicy="Always")
     assert refuses_container(kubernetes.discover(own=True))
 
@@ -299,16 +295,14 @@ def test_run_as_a_native_sidecar(kubernetes: Environment) -> None:
         pytest.param(rolling({}, updatedReplicas=3, observedGeneration=0), False, id="not counted"),
     ],
 )
-def test_an_ordinary_container_during_a_rollout(
-    kubernetes: Environment, rollout: Object, is_refused: bool
-) -> None:
+def test_an_ordinary_container_during_a_rollout(kubernetes, rollout, is_refused):
     """In an old pod, this process could be an initContainer. It runs in the second of three."""
     add_container(kubernetes, "containers")
     kubernetes.change(**rollout)
     assert refuses_container(kubernetes.discover(own=True)) is is_refused
 
 
-def test_the_dns_policy_does_not_hide_a_missing_service(kubernetes: Environment) -> None:
+def test_the_dns_policy_does_not_hide_a_missing_service(kubernetes):
     kubernetes.change(spec={"template": {"spec": {"dnsPolicy": "Default"}}})
     kubernetes.api.remove("Service", "couch", "couchdb")
     assert "does not exist" in str(kubernetes.discover().topology().service_problem)
@@ -317,7 +311,7 @@ def test_the_dns_policy_does_not_hide_a_missing_service(kubernetes: Environment)
 # --- addresses ---
 
 
-def test_a_pod_with_the_same_name_in_another_namespace(kubernetes: Environment) -> None:
+def test_a_pod_with_the_same_name_in_another_namespace(kubernetes):
     """Manually written Endpoints may contain one, and Kubernetes mirrors them to slices."""
     assert addresses(kubernetes.discover()) == {pod: f"{ip}:5984" for pod, ip in PUBLISHED.items()}
     slices = recorded("endpointslices-5-all-ready")
@@ -326,7 +320,7 @@ def test_a_pod_with_the_same_name_in_another_namespace(kubernetes: Environment) 
     assert addresses(kubernetes.discover())["couchdb-1"] == ""
 
 
-def only_endpoints(kubernetes: Environment, name: str) -> Object:
+def only_endpoints(kubernetes, name):
     """Forbids what a Role for 0.2.4 does not grant. Puts recorded Endpoints, and returns them."""
     kubernetes.api.forbid("list", "endpointslices")
     kubernetes.api.forbid("get", "services")
@@ -345,9 +339,7 @@ def only_endpoints(kubernetes: Environment, name: str) -> Object:
         ("endpoints-nopublish-4-one-ready", True),
     ],
 )
-def test_endpoints_if_slices_are_forbidden(
-    kubernetes: Environment, name: str, hides_unready_pods: bool
-) -> None:
+def test_endpoints_if_slices_are_forbidden(kubernetes, name, hides_unready_pods):
     only_endpoints(kubernetes, name)
     assert addresses(kubernetes.discover()) == {pod: f"{ip}:5984" for pod, ip in PUBLISHED.items()}
     topology = kubernetes.discover().topology()
@@ -364,9 +356,7 @@ def test_endpoints_if_slices_are_forbidden(
         ("endpointslices-0-noset", [None] * 3),
     ],
 )
-def test_a_pod_counts_as_ready_only_if_the_service_shows_it(
-    kubernetes: Environment, name: str, expected: list[bool | None]
-) -> None:
+def test_a_pod_counts_as_ready_only_if_the_service_shows_it(kubernetes, name, expected):
     if name.startswith("endpointslices"):
         kubernetes.publish(recorded(name))
     else:
@@ -376,7 +366,7 @@ def test_a_pod_counts_as_ready_only_if_the_service_shows_it(
     assert sorted(map(topology.is_ready, topology.pod_names), key=bool) == expected
 
 
-def test_endpoints_if_the_api_has_no_slices(kubernetes: Environment) -> None:
+def test_endpoints_if_the_api_has_no_slices(kubernetes):
     only_endpoints(kubernetes, "endpoints-5-all-ready")
     missing = Response(404, recorded("status-404-group"))
     kubernetes.api.intercept = lambda request, handle: (
@@ -385,7 +375,7 @@ def test_endpoints_if_the_api_has_no_slices(kubernetes: Environment) -> None:
     assert addresses(kubernetes.discover())["couchdb-0"] == "10.244.0.12:5984"
 
 
-def test_endpoints_with_several_subsets(kubernetes: Environment) -> None:
+def test_endpoints_with_several_subsets(kubernetes):
     endpoints = only_endpoints(kubernetes, "variant-endpoints-two-subsets")
     for ordinal, subset in enumerate(endpoints["subsets"]):
         subset["addresses"][0]["targetRef"] |= {"namespace": "couch", "name": f"couchdb-{ordinal}"}
@@ -403,22 +393,20 @@ def test_endpoints_with_several_subsets(kubernetes: Environment) -> None:
         ("endpoints-nopublish-8-one-terminating", {"readyReplicas": 2, "updatedReplicas": 2}, True),
     ],
 )
-def test_a_pod_that_endpoints_omit_may_run(
-    kubernetes: Environment, name: str, status: Object, may_be_unlisted: bool
-) -> None:
+def test_a_pod_that_endpoints_omit_may_run(kubernetes, name, status, may_be_unlisted):
     only_endpoints(kubernetes, name)
     kubernetes.change(status=status)
     pods = kubernetes.discover().topology().expected
     assert {pod.may_be_unlisted for pod in pods if not pod.addresses} == {may_be_unlisted}
 
 
-def test_endpoints_omit_the_pod_of_a_scale_down(kubernetes: Environment) -> None:
+def test_endpoints_omit_the_pod_of_a_scale_down(kubernetes):
     only_endpoints(kubernetes, "endpoints-nopublish-5-all-ready")
     kubernetes.api.put(recorded("statefulset-9-scaling-down"))
     assert kubernetes.discover().topology().departing_pods == ("couchdb-3",)
 
 
-def test_endpoints_list_a_published_terminating_pod(kubernetes: Environment) -> None:
+def test_endpoints_list_a_published_terminating_pod(kubernetes):
     only_endpoints(kubernetes, "endpoints-8-one-terminating")
     kubernetes.change(status={"updatedReplicas": 2})
     pods = kubernetes.discover().topology().expected
@@ -426,7 +414,7 @@ def test_endpoints_list_a_published_terminating_pod(kubernetes: Environment) -> 
 
 
 @pytest.mark.parametrize("is_forbidden", [True, False], ids=["403", "404"])
-def test_dns_names_are_the_last_resort(kubernetes: Environment, is_forbidden: bool) -> None:
+def test_dns_names_are_the_last_resort(kubernetes, is_forbidden):
     kubernetes.api.forbid("list", "endpointslices")
     if is_forbidden:
         kubernetes.api.forbid("get", "endpoints")
@@ -446,8 +434,8 @@ def test_dns_names_are_the_last_resort(kubernetes: Environment, is_forbidden: bo
     ],
 )
 def test_the_port_comes_from_the_options_or_the_endpoint_slice(
-    kubernetes: Environment, ports: Mapping[str, int], options: Object, expected: int
-) -> None:
+    kubernetes, ports, options, expected
+):
     slices = recorded("endpointslices-5-all-ready")
     slices["items"][0]["ports"] = [{"name": name, "port": port} for name, port in ports.items()]
     kubernetes.publish(slices)
@@ -538,12 +526,7 @@ ADMIN = from_secret("COUCHDB_USER", "adminUsername")
         ),
     ],
 )
-def test_credentials_come_from_our_variables_or_the_statefulset(
-    kubernetes: Environment,
-    own: Mapping[str, str],
-    env: list[Object] | None,
-    expected: str | re.Pattern[str],
-) -> None:
+def test_credentials_come_from_our_variables_or_the_statefulset(kubernetes, own, env, expected):
     kubernetes.change(env=env)
     discovery = kubernetes.discover(environment=own)
     if isinstance(expected, re.Pattern):
@@ -557,7 +540,7 @@ def test_credentials_come_from_our_variables_or_the_statefulset(
         assert kubernetes.api.requests == []
 
 
-def test_a_byte_order_mark_is_kept_and_named(kubernetes: Environment, tmp_path: Path) -> None:
+def test_a_byte_order_mark_is_kept_and_named(kubernetes, tmp_path):
     (tmp_path / "password").write_text("secret\r\n", encoding="utf-8-sig")
     own = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD_FILE": str(tmp_path / "password")}
     credentials = kubernetes.discover(environment=own).credentials()
@@ -565,20 +548,18 @@ def test_a_byte_order_mark_is_kept_and_named(kubernetes: Environment, tmp_path: 
     assert "COUCHDB_PASSWORD has a byte order mark" in credentials.source
 
 
-def test_a_secrets_value_that_is_not_utf_8_is_not_missing(
-    kubernetes: Environment, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_secrets_value_that_is_not_utf_8_is_not_missing(kubernetes, monkeypatch):
     secret = Data(data={"adminUsername": "YQ==", "adminPassword": "/w=="})
     monkeypatch.setattr(Kube, "data", lambda *_: secret)
     with pytest.raises(InvalidConfig, match=r"Secret couchdb.*must be UTF-8"):
         kubernetes.discover().credentials()
 
 
-def from_field(variable: str, path: str) -> Object:
+def from_field(variable, path):
     return {"name": variable, "valueFrom": {"fieldRef": {"fieldPath": path}}}
 
 
-def password(value: str) -> Object:
+def password(value):
     return {"name": "COUCHDB_PASSWORD", "value": value}
 
 
@@ -648,9 +629,7 @@ def password(value: str) -> Object:
         ),
     ],
 )
-def test_references_to_other_variables(
-    kubernetes: Environment, env: list[Object], expected: str | re.Pattern[str]
-) -> None:
+def test_references_to_other_variables(kubernetes, env, expected):
     """The Secret ``unused`` does not exist, so a request for it would fail."""
     kubernetes.put("ConfigMap", "values", data={"KEY": "a$(COUCHDB_USER)$$"})
     container = {
@@ -682,7 +661,7 @@ def test_references_to_other_variables(
         "<path:db#HIDDEN>",
     ],
 )
-def test_a_placeholder_for_a_password(kubernetes: Environment, value: str) -> None:
+def test_a_placeholder_for_a_password(kubernetes, value):
     kubernetes.change(env=[ADMIN, password(value)])
     discovery = kubernetes.discover()
     (warning,) = discovery.topology().warnings
@@ -697,18 +676,18 @@ def test_a_placeholder_for_a_password(kubernetes: Environment, value: str) -> No
 
 
 @pytest.mark.parametrize("value", ["pa$$(ss)", "a{b}c", "x[1]", "a:b", "q/Zk+9==", "<3", "${"])
-def test_passwords_that_are_not_placeholders(kubernetes: Environment, value: str) -> None:
+def test_passwords_that_are_not_placeholders(kubernetes, value):
     own = OURS | {"COUCHDB_ADMIN_PASS": value}
     assert kubernetes.discover(environment=own).topology().warnings == ()
 
 
-def test_a_placeholder_for_a_user_is_not_blamed_on_its_colon(kubernetes: Environment) -> None:
+def test_a_placeholder_for_a_user_is_not_blamed_on_its_colon(kubernetes):
     kubernetes.change(env=literals(COUCHDB_USER="vault:db#user", COUCHDB_PASSWORD="x"))
     with pytest.raises(InvalidConfig, match="COUCHDB_USER of container couchdb looks like a"):
         kubernetes.discover().credentials()
 
 
-def test_the_cookie_variable_of_the_predecessor(kubernetes: Environment) -> None:
+def test_the_cookie_variable_of_the_predecessor(kubernetes):
     kubernetes.change(env=[])
     kubernetes.change(env=literals(ERLANG_COOKIE="c"))
     (warning,) = kubernetes.discover().topology().warnings
@@ -766,9 +745,7 @@ def test_the_cookie_variable_of_the_predecessor(kubernetes: Environment) -> None
         ),
     ],
 )
-def test_a_container_lacks_a_cookie_if_no_setting_passes_one_to_erlang(
-    changes: Object, lacks_cookie: bool
-) -> None:
+def test_a_container_lacks_a_cookie_if_no_setting_passes_one_to_erlang(changes, lacks_cookie):
     container = parse({"name": "couchdb", "image": "couchdb", **changes}, Container)
     assert images.lacks_cookie(container) is lacks_cookie
 
@@ -785,9 +762,7 @@ def test_a_container_lacks_a_cookie_if_no_setting_passes_one_to_erlang(
         ({"nfs": {}}, {"mountPath": "/opt/couchdb/database"}, (False, "")),
     ],
 )
-def test_where_the_data_is(
-    volume: Object | None, mount: Object, expected: tuple[bool | None, str]
-) -> None:
+def test_where_the_data_is(volume, mount, expected):
     mounts = [{"name": "v", "mountPath": "/opt/couchdb/data", **mount}]
     pod = {"volumes": [{"name": "v", **volume}] if volume else []}
     spec = {
@@ -811,9 +786,7 @@ def test_where_the_data_is(
         ("$(UNKNOWN)", False),
     ],
 )
-def test_a_sub_path_is_shared_if_it_is_the_same_in_all_pods(
-    expression: str, is_shared: bool
-) -> None:
+def test_a_sub_path_is_shared_if_it_is_the_same_in_all_pods(expression, is_shared):
     env = [
         from_field("POD", "metadata.name"),
         from_field("NAMESPACE", "metadata.namespace"),
@@ -880,12 +853,8 @@ IN_POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
     ],
 )
 def test_the_statefulset_namespace_and_cluster_domain_are_inferred(
-    kubernetes: Environment,
-    monkeypatch: pytest.MonkeyPatch,
-    host: str,
-    options: Object,
-    expected: str,
-) -> None:
+    kubernetes, monkeypatch, host, options, expected
+):
     """From the host name, the options and the search list in /etc/resolv.conf."""
     monkeypatch.setattr(socket, "gethostname", lambda: host)
     monkeypatch.setattr(target, "RESOLV_CONF", kubernetes.config.with_name("resolv.conf"))

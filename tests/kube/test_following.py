@@ -5,21 +5,17 @@ Each test causes such a failure, and then does literally what the message says.
 
 import json
 import ssl
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trustme
 
 from couchdiscover.kube import access
-from couchdiscover_sandbox.http import SERVERS, Loop
+from couchdiscover_sandbox.http import SERVERS
 from tests.support.checks.advice import assert_readable
 from tests.support.running.laptop import Laptop, hide_pods
-from tests.support.running.processes import Result
 from tests.support.running.runs import run, start
-from tests.support.setups.nodes import Make
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import make_cluster
 from tests.support.stubs.api import TOKEN, kubeconfig
@@ -36,12 +32,12 @@ class Remote:
     folder: Path
     port: int
 
-    def config(self, host: str = "127.0.0.1", **user: Any) -> dict[str, Any]:
+    def config(self, host="127.0.0.1", **user):
         document = kubeconfig(f"https://{host}:{self.port}", **user)
         document["clusters"][0]["cluster"]["certificate-authority"] = "ca.crt"
         return document
 
-    def run(self, config: object, **environment: str) -> Result:
+    def run(self, config, **environment):
         """Runs the command with this kubeconfig, through real sockets."""
         path = self.folder / "kubeconfig"
         path.write_text(json.dumps(config))
@@ -49,7 +45,7 @@ class Remote:
 
 
 @pytest.fixture
-def remote(make_sandbox: Make, loop: Loop, tmp_path: Path) -> Iterator[Remote]:
+def remote(make_sandbox, loop, tmp_path):
     sandbox, authority = make_cluster(make_sandbox, token=TOKEN), trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.crt")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -61,11 +57,11 @@ def remote(make_sandbox: Make, loop: Loop, tmp_path: Path) -> Iterator[Remote]:
     assert_readable(sandbox, {("orders", "first")})
 
 
-def assert_advice(ended: Result, code: int, advice: str) -> None:
+def assert_advice(ended, code, advice):
     ended.expect(code, advice)
 
 
-def test_a_kubeconfig_is_corrected(remote: Remote) -> None:
+def test_a_kubeconfig_is_corrected(remote):
     impersonating = remote.config(**{"as": "somebody"})
     assert_advice(remote.run(impersonating), 2, "`as`. Use a token")
     without_server = remote.config()
@@ -74,7 +70,7 @@ def test_a_kubeconfig_is_corrected(remote: Remote) -> None:
     assert remote.run(remote.config()).code == 0
 
 
-def test_a_credential_plugin_is_installed(remote: Remote) -> None:
+def test_a_credential_plugin_is_installed(remote):
     plugin = {"apiVersion": "client.authentication.k8s.io/v1", "command": "./plugin"}
     config = remote.config(token=None, exec=plugin)
     assert_advice(remote.run(config), 5, "Install it or log in again")
@@ -84,7 +80,7 @@ def test_a_credential_plugin_is_installed(remote: Remote) -> None:
     assert remote.run(config).code == 0
 
 
-def test_a_proxy_is_corrected(remote: Remote) -> None:
+def test_a_proxy_is_corrected(remote):
     config = remote.config("api.example")
     with running_proxy() as proxy:
         ended = remote.run(config, HTTPS_PROXY=f"http://me:a/b@{proxy.address}")
@@ -96,7 +92,7 @@ def test_a_proxy_is_corrected(remote: Remote) -> None:
     assert remote.run(local, HTTPS_PROXY=f"socks5://{proxy.address}").code == 0
 
 
-def test_the_token_is_mounted(remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_token_is_mounted(remote, monkeypatch):
     monkeypatch.setattr(access, "SERVICE_ACCOUNT", remote.folder)
     monkeypatch.setattr(access, "DEFAULT_FILE", str(remote.folder / "none"))  # not the developer's
     in_pod = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(remote.port)}
@@ -107,7 +103,7 @@ def test_the_token_is_mounted(remote: Remote, monkeypatch: pytest.MonkeyPatch) -
     assert run(remote.sandbox, pod="couchdb-1", KUBECONFIG="", **in_pod).code == 0
 
 
-def test_the_ca_of_couchdb_is_named(make_sandbox: Make, tmp_path: Path) -> None:
+def test_the_ca_of_couchdb_is_named(make_sandbox, tmp_path):
     authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("*.couchdb.default.svc.cluster.local").configure_cert(tls)
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
@@ -117,7 +113,7 @@ def test_the_ca_of_couchdb_is_named(make_sandbox: Make, tmp_path: Path) -> None:
         assert run(sandbox, command, f"--ca-file={tmp_path / 'ca.pem'}").code == 0
 
 
-def test_kubectl_is_installed_and_permitted(remote: Remote) -> None:
+def test_kubectl_is_installed_and_permitted(remote):
     sandbox = remote.sandbox
     hide_pods(sandbox)
     assert_advice(run(sandbox, "--via=auto", PATH=str(remote.folder)), 2, "Install kubectl")
@@ -128,7 +124,7 @@ def test_kubectl_is_installed_and_permitted(remote: Remote) -> None:
     assert laptop.start(sandbox, "run").wait().code == 0
 
 
-def test_the_route_is_direct(remote: Remote) -> None:
+def test_the_route_is_direct(remote):
     ended = run(remote.sandbox, "--via=port-forward", PATH="")
     assert_advice(ended, 2, "can reach the pods' addresses, use --via direct")
     assert run(remote.sandbox, "--via=direct", PATH="").code == 0

@@ -6,26 +6,25 @@ none outlives the command. ``tests/e2e`` does the same with the real kubectl.
 
 import os
 import signal
-from pathlib import Path
 
 import pytest
 
 from couchdiscover.kube import forward
 from couchdiscover.net.address import Address
-from couchdiscover_sandbox.http import Loop, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.laptop import Laptop, hide_pods
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, assert_ready, publish_address
+from tests.support.setups.nodes import assert_ready, publish_address
 from tests.support.stubs.api import Api
 from tests.support.waiting import wait_until
 
 
 @pytest.fixture
-def laptop(tmp_path: Path) -> Laptop:
+def laptop(tmp_path):
     return Laptop.with_kubectl(tmp_path)
 
 
-def test_it_forwards_with_a_kubeconfig(make_sandbox: Make, laptop: Laptop) -> None:
+def test_it_forwards_with_a_kubeconfig(make_sandbox, laptop):
     sandbox = make_sandbox(2, secret=False)
     hide_pods(sandbox)
     assert laptop.start(sandbox, "run").wait().code == 0
@@ -38,15 +37,13 @@ def test_it_forwards_with_a_kubeconfig(make_sandbox: Make, laptop: Laptop) -> No
     assert laptop.children == []
 
 
-def test_it_does_not_forward_if_it_is_told_so(make_sandbox: Make, laptop: Laptop) -> None:
+def test_it_does_not_forward_if_it_is_told_so(make_sandbox, laptop):
     sandbox = form_cluster(make_sandbox(2))
     assert run(sandbox, "check", "--via=direct", **laptop.environment).code == 0
     assert laptop.calls == []
 
 
-def test_another_couchdb_at_the_address_gets_no_request(
-    make_sandbox: Make, laptop: Laptop, loop: Loop
-) -> None:
+def test_another_couchdb_at_the_address_gets_no_request(make_sandbox, laptop, loop):
     sandbox, other = form_cluster(make_sandbox(1)), Api(loop)
     other.answers = [Response(401, {"error": "unauthorized"}, {"server": "CouchDB/3.5.2"})]
     publish_address(sandbox, "couchdb-0", "127.0.0.1")
@@ -54,7 +51,7 @@ def test_another_couchdb_at_the_address_gets_no_request(
     assert other.requests == []
 
 
-def test_a_missing_kubectl_exits_with_2_and_advises_installing_it(make_sandbox: Make) -> None:
+def test_a_missing_kubectl_exits_with_2_and_advises_installing_it(make_sandbox):
     sandbox = make_sandbox(1)
     hide_pods(sandbox)
     ended = run(sandbox, "check", "--via=auto", PATH="")
@@ -81,15 +78,15 @@ def test_a_missing_kubectl_exits_with_2_and_advises_installing_it(make_sandbox: 
     ],
 )
 def test_each_kubectl_error_maps_to_an_exit_code_and_message(
-    make_sandbox: Make, laptop: Laptop, error: str, code: int, message: str
-) -> None:
+    make_sandbox, laptop, error, code, message
+):
     (laptop.folder / "error").write_text(error)
     ended = laptop.start(make_sandbox(1), "check", via="port-forward").wait()
     assert ended.code == code
     assert message in ended.last_line
 
 
-def test_a_forward_that_ends_is_started_again(make_sandbox: Make, laptop: Laptop) -> None:
+def test_a_forward_that_ends_is_started_again(make_sandbox, laptop):
     sandbox = make_sandbox(1, running=False)
     running = laptop.start(sandbox, "run")
     wait_until(lambda: len(laptop.calls) > 1)
@@ -98,7 +95,7 @@ def test_a_forward_that_ends_is_started_again(make_sandbox: Make, laptop: Laptop
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-def test_no_child_outlives_the_command(make_sandbox: Make, laptop: Laptop, number: int) -> None:
+def test_no_child_outlives_the_command(make_sandbox, laptop, number):
     running = laptop.start(make_sandbox(2), "check", "--wait", via="port-forward")
     wait_until(lambda: "Waiting" in running.read("err"))
     assert len(laptop.children) == 2
@@ -107,9 +104,7 @@ def test_no_child_outlives_the_command(make_sandbox: Make, laptop: Laptop, numbe
     wait_until(lambda: not laptop.children)
 
 
-def test_a_forward_is_replaced_if_it_is_silent_or_leads_to_a_former_pod(
-    laptop: Laptop, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_forward_is_replaced_if_it_is_silent_or_leads_to_a_former_pod(laptop, monkeypatch):
     monkeypatch.setattr(forward, "RETRY_FORWARD_SECONDS", 0)
     (laptop.folder / "pods.json").write_text('{"a": ["127.0.0.1", 1]}')
     route = forward.PortForwards("db", None, None, os.environ | laptop.environment)

@@ -4,15 +4,11 @@ CouchDB counts these failed logins against the pod's own address, so a lockout w
 probes that log in. The rules themselves are tested in ``tests/observe/test_failed_logins.py``.
 """
 
-from pathlib import Path
-
 import pytest
 import requests
 
 from tests.support.running.laptop import Laptop
 from tests.support.running.runs import form_cluster
-from tests.support.setups.nodes import Make
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
@@ -20,19 +16,17 @@ WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}
 
 
 @pytest.fixture
-def laptop(tmp_path: Path) -> Laptop:
+def laptop(tmp_path):
     return Laptop.with_kubectl(tmp_path)
 
 
-def report_readiness(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch, *, is_ready: bool) -> None:
+def report_readiness(sandbox, monkeypatch, *, is_ready):
     monkeypatch.setattr(sandbox, "is_ready", lambda pod: is_ready)
     sandbox.publish()
 
 
 @pytest.mark.slow
-def test_a_first_start_without_a_readiness_probe_is_not_blamed(
-    real_sandbox: Make, laptop: Laptop, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_first_start_without_a_readiness_probe_is_not_blamed(real_sandbox, laptop, monkeypatch):
     """Without a probe, a pod is Ready before CouchDB has hashed its password."""
     sandbox = real_sandbox(2, running=False)
     sandbox.edit_container(readinessProbe=None)
@@ -47,8 +41,8 @@ def test_a_first_start_without_a_readiness_probe_is_not_blamed(
 @pytest.mark.slow
 @pytest.mark.parametrize("is_ready", [True, False], ids=["Ready", "not Ready"])
 def test_probes_that_log_in_keep_working_after_two_wrong_commands(
-    real_sandbox: Make, laptop: Laptop, monkeypatch: pytest.MonkeyPatch, is_ready: bool
-) -> None:
+    real_sandbox, laptop, monkeypatch, is_ready
+):
     """With require_valid_user, both probes of the official chart log in from 127.0.0.1."""
     sandbox = form_cluster(real_sandbox(2))
     configure(sandbox, sandbox.pods, "chttpd/require_valid_user", "true")

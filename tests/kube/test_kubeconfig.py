@@ -10,7 +10,7 @@ import yaml
 
 from couchdiscover.errors import Denied, InvalidConfig
 from couchdiscover.kube import access
-from couchdiscover.kube.access import Access, read_access
+from couchdiscover.kube.access import read_access
 from couchdiscover.kube.kubeconfig import MAX_BYTES, MAX_VALUES
 from couchdiscover.settings import Settings
 from tests.support.stubs.api import TOKEN, kubeconfig
@@ -21,11 +21,11 @@ IN_POD = {"KUBERNETES_SERVICE_HOST": "127.0.0.2", "KUBERNETES_SERVICE_PORT": "1"
 OWN_SERVER = "https://127.0.0.2:1"
 
 
-def with_user(**user: object) -> str:
-    return yaml.safe_dump(kubeconfig(SERVER, **user))  # type: ignore[arg-type]
+def with_user(**user):
+    return yaml.safe_dump(kubeconfig(SERVER, **user))
 
 
-def read(folder: Path, *texts: str | bytes) -> Access:
+def read(folder, *texts):
     paths = [folder / f"config-{number}" for number in range(len(texts))]
     for path, text in zip(paths, texts, strict=True):
         path.write_bytes(text.encode() if isinstance(text, str) else text)
@@ -49,9 +49,7 @@ def read(folder: Path, *texts: str | bytes) -> Access:
         pytest.param([GOOD.replace("http://", "")], "", id="no scheme, and so no credentials"),
     ],
 )
-def test_forms_that_kubectl_accepts(
-    tmp_path: Path, texts: list[str | bytes], authorization: str
-) -> None:
+def test_forms_that_kubectl_accepts(tmp_path, texts, authorization):
     found = read(tmp_path, *texts)
     assert (found.server, found.namespace, found.authorization) == (SERVER, "db", authorization)
 
@@ -82,15 +80,13 @@ LIMITS = "exceeds 16 MiB, 100,000 values or 50 levels"
         pytest.param("#" * (MAX_BYTES + 1), LIMITS, id="a large file"),
     ],
 )
-def test_an_unusable_file_gets_its_cause_but_is_not_quoted(
-    tmp_path: Path, text: str | bytes, message: str
-) -> None:
+def test_an_unusable_file_gets_its_cause_but_is_not_quoted(tmp_path, text, message):
     with pytest.raises(InvalidConfig, match=message) as caught:
         read(tmp_path, text)
     assert TOKEN not in str(caught.value)
 
 
-def test_a_thousand_clusters_are_within_the_limits(tmp_path: Path) -> None:
+def test_a_thousand_clusters_are_within_the_limits(tmp_path):
     document = kubeconfig(SERVER, **{"client-key-data": "abcd" * 1500})
     for kind in ("clusters", "users", "contexts"):
         document[kind] += [document[kind][0] | {"name": f"n{n}"} for n in range(1000)]
@@ -110,7 +106,7 @@ def test_a_plugins_failure_is_said_in_words(tmp_path: Path, command: str, cause:
 
 
 @pytest.fixture
-def default_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def default_file(tmp_path, monkeypatch):
     """Mounts a service account, and returns the path of ~/.kube/config."""
     (tmp_path / "token").write_text("of-the-pod")
     (tmp_path / "namespace").write_text("runners")
@@ -136,8 +132,8 @@ ONLY_NAMESPACE = "{current-context: a, contexts: [{name: a, context: {namespace:
     ],
 )
 def test_a_pod_uses_its_service_account_only_if_no_kubeconfig_selects_a_cluster(
-    default_file: Path, text: str | None, server: str, namespace: str
-) -> None:
+    default_file, text, server, namespace
+):
     if text is not None:
         default_file.write_text(text)
     found = read_access(Settings(environment=IN_POD | {"POD_NAMESPACE": "runners"}))
@@ -145,15 +141,13 @@ def test_a_pod_uses_its_service_account_only_if_no_kubeconfig_selects_a_cluster(
 
 
 @pytest.mark.parametrize("text", ["a: b: c", "current-context: lost"])
-def test_a_pod_does_not_fall_back_from_a_broken_kubeconfig(default_file: Path, text: str) -> None:
+def test_a_pod_does_not_fall_back_from_a_broken_kubeconfig(default_file, text):
     default_file.write_text(text)
     with pytest.raises(InvalidConfig):
         read_access(Settings(environment=IN_POD))
 
 
-def test_a_missing_file_is_an_error_in_the_option_but_not_in_the_variable(
-    default_file: Path,
-) -> None:
+def test_a_missing_file_is_an_error_in_the_option_but_not_in_the_variable(default_file):
     path = str(default_file)
     variables = IN_POD | {"KUBECONFIG": path}
     assert read_access(Settings(kubeconfig=path, environment=variables)).server == OWN_SERVER

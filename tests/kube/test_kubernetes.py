@@ -14,9 +14,7 @@ from tests.support.setups.nodes import Make, start_in_order
     ("kind", "path"),
     [("StatefulSet", "statefulsets/couchdb"), ("Secret", "secrets/couchdb-admin")],
 )
-def test_a_missing_object_is_reported_and_run_waits_for_it(
-    make_sandbox: Make, kind: str, path: str
-) -> None:
+def test_a_missing_object_is_reported_and_run_waits_for_it(make_sandbox, kind, path):
     sandbox = make_sandbox(2)
     name = path.partition("/")[2]
     late = sandbox.api.get(kind, "default", name)
@@ -45,7 +43,7 @@ def test_a_missing_permission_exits_with_5_and_only_run_waits_for_it(
 
 
 @pytest.mark.parametrize("pod", [None, "couchdb-0"])
-def test_the_role_of_the_predecessor(make_sandbox: Make, pod: str | None) -> None:
+def test_the_role_of_the_predecessor(make_sandbox, pod):
     sandbox = start_in_order(make_sandbox(3))
     sandbox.api.forbid("*", "*")
     for resource in ("statefulsets", "endpoints", "secrets", "configmaps"):
@@ -55,7 +53,7 @@ def test_the_role_of_the_predecessor(make_sandbox: Make, pod: str | None) -> Non
         assert ended.json["warnings"] == [], ended.err
 
 
-def test_a_refused_placeholder_is_named_as_the_cause(make_sandbox: Make) -> None:
+def test_a_refused_placeholder_is_named_as_the_cause(make_sandbox):
     ended = run(make_sandbox(1), COUCHDB_USER="admin", COUCHDB_PASSWORD="vault:db#password")
     assert ended.code == 5
     assert "likely cause: COUCHDB_PASSWORD looks like a placeholder" in ended.json["message"]
@@ -63,12 +61,12 @@ def test_a_refused_placeholder_is_named_as_the_cause(make_sandbox: Make) -> None
     assert "vault:" not in ended.out + ended.err
 
 
-def test_couchdb_is_not_asked_through_a_proxy(make_sandbox: Make) -> None:
+def test_couchdb_is_not_asked_through_a_proxy(make_sandbox):
     variables = dict.fromkeys(["HTTP_PROXY", "http_proxy", "ALL_PROXY"], "http://127.0.0.1:1")
     assert run(make_sandbox(2), **variables).code == 0
 
 
-def test_without_permission_for_any_addresses(make_sandbox: Make) -> None:
+def test_without_permission_for_any_addresses(make_sandbox):
     sandbox = make_sandbox(2)
     sandbox.api.forbid("list", "endpointslices")
     sandbox.api.forbid("get", "endpoints")
@@ -77,11 +75,11 @@ def test_without_permission_for_any_addresses(make_sandbox: Make) -> None:
     assert "endpointslices" in str(ended.json["warnings"])
 
 
-def test_a_statefulset_without_pods(make_sandbox: Make) -> None:
+def test_a_statefulset_without_pods(make_sandbox):
     assert run(make_sandbox(0)).code == 0
 
 
-def test_each_node_hashes_the_password_once(make_sandbox: Make) -> None:
+def test_each_node_hashes_the_password_once(make_sandbox):
     """Also a new node, whose hash and secret change when the cluster is finished."""
     ended = run(make_sandbox(3))
     assert ended.code == 0

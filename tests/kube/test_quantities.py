@@ -14,11 +14,11 @@ from couchdiscover.kube.storage_objects import bytes_of
         *(("1288490188800m", 1288490189), ("1.2Gi", 1288490189)),
     ],
 )
-def test_a_quantity_is_converted_to_bytes(text: str, size: int) -> None:
+def test_a_quantity_is_converted_to_bytes(text, size):
     assert bytes_of(text) == size
 
 
 @pytest.mark.parametrize("text", ["", "Gi", "10GB", "10 Gi", "-1Gi", "1e999999999"])
-def test_an_unreadable_quantity_is_not_zero(text: str) -> None:
+def test_an_unreadable_quantity_is_not_zero(text):
     with pytest.raises(InvalidConfig, match="Invalid size"):
         bytes_of(text)

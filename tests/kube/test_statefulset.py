@@ -9,8 +9,8 @@ from couchdiscover_sandbox.image import runs_couchdb
 
 
 @pytest.mark.parametrize("image", ["couchdb:3.5.2-nouveau", "apache/couchdb:3-nouveau@sha256:0f"])
-def test_nouveau_is_not_couchdb(image: str) -> None:
-    def find_container(*images: str) -> str:
+def test_nouveau_is_not_couchdb(image):
+    def find_container(*images):
         containers = [{"name": f"c{n}", "image": image} for n, image in enumerate(images)]
         statefulset = parse(
             {"spec": {"template": {"spec": {"containers": containers}}}}, StatefulSet

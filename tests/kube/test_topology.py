@@ -18,8 +18,6 @@ from tests.support.stubs.observations import observation
         pytest.param(True, 2, 1, "podManagementPolicy: Parallel", id="an earlier pod is not"),
     ],
 )
-def test_the_advice_says_why_a_pod_does_not_exist(
-    starts_in_order: bool, created: int, ready: int, advice: str
-) -> None:
+def test_the_advice_says_why_a_pod_does_not_exist(starts_in_order, created, ready, advice):
     seen = observation(starts_in_order=starts_in_order, created_count=created, ready_count=ready)
     assert advice in seen.topology.absent_because("couchdb-2")

@@ -17,8 +17,7 @@ from couchdiscover.net import http
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.net.workers import LIMIT, for_each
 from couchdiscover_sandbox.couchdb.clock import Clock as SimulatedTime
-from couchdiscover_sandbox.http import Loop, Response, Wire
-from tests.support.stubs.api import Answer, Api
+from couchdiscover_sandbox.http import Response, Wire
 
 OK = b"HTTP/1.1 200 OK\r\n"
 LATE = "request timed out"
@@ -26,7 +25,7 @@ INVALID = "invalid HTTP answer"
 LOST = "connection reset by peer"
 
 
-def get(url: str, seconds: float) -> bytes:
+def get(url, seconds):
     """The answer, or the program's description of the error."""
     session = requests.Session()
     session.trust_env = False
@@ -41,7 +40,7 @@ def get(url: str, seconds: float) -> bytes:
         assert time.monotonic() - started < seconds + 20
 
 
-def dripping(head: bytes, drip: bytes) -> Wire:
+def dripping(head, drip):
     """An endless answer that arrives in small parts."""
     return Wire((OK, head, *(0.05, drip) * 600))
 
@@ -76,14 +75,14 @@ def dripping(head: bytes, drip: bytes) -> Wire:
     ],
 )
 def test_a_response_yields_its_body_or_the_reason_for_the_failure(
-    api: Api, monkeypatch: pytest.MonkeyPatch, answer: Answer, expected: str
-) -> None:
+    api, monkeypatch, answer, expected
+):
     monkeypatch.setattr(http, "MAX_ANSWER", 1 << 20)
     api.answers = [answer]
     assert get(api.url, 0.25 if expected == LATE else 10.0).decode() == expected
 
 
-def test_servers_that_do_not_answer(api: Api, loop: Loop) -> None:
+def test_servers_that_do_not_answer(api, loop):
     loop.stop(api.server)
     assert get(api.url, 10) == b"connection refused"
     assert get("http://no-such-host.invalid/", 10) == b"host name does not resolve"
@@ -92,12 +91,12 @@ def test_servers_that_do_not_answer(api: Api, loop: Loop) -> None:
         assert get(url, 0.2) == b"TLS handshake timed out"
 
 
-def test_ca_certificates_that_kubectl_accepts() -> None:
+def test_ca_certificates_that_kubectl_accepts():
     """Since 3.13, Python rejects those of EKS and MicroK8s by default."""
     assert not http.lenient_context(ssl.CERT_REQUIRED).verify_flags & ssl.VERIFY_X509_STRICT
 
 
-def test_a_request_takes_no_longer_than_the_run() -> None:
+def test_a_request_takes_no_longer_than_the_run():
     """For a socket, a timeout of 0 would mean no limit."""
     assert [Deadline(seconds, Clock()).cap(5.0) for seconds in (0.0, -1.0)] == [5.0, 0.01]
     assert 0 < Deadline(2.0, Clock()).cap(5.0) <= 2
@@ -105,16 +104,14 @@ def test_a_request_takes_no_longer_than_the_run() -> None:
 
 @pytest.mark.parametrize("start", [0.0, 6.7, 100.1, 1e5 / 3, 1e9])
 @pytest.mark.parametrize("seconds", [-1.0, 0.0, 1e-15])
-def test_even_a_zero_or_negative_wait_advances_the_simulated_clock(
-    start: float, seconds: float
-) -> None:
+def test_even_a_zero_or_negative_wait_advances_the_simulated_clock(start, seconds):
     clock = SimulatedTime(0)
     clock.moment = start
     Deadline(3.0, Clock(clock)).sleep(seconds)
     assert clock.now() > start
 
 
-def test_a_deadline_is_reached_by_sleeping_until_it() -> None:
+def test_a_deadline_is_reached_by_sleeping_until_it():
     """From 6.7 s, 15 pauses of 0.2 s and the remaining time end a rounding error before 9.7 s."""
     clock = SimulatedTime(0)
     clock.moment = 6.7
@@ -127,18 +124,18 @@ def test_a_deadline_is_reached_by_sleeping_until_it() -> None:
 # --- threads ---
 
 
-def test_calls_run_at_the_same_time() -> None:
+def test_calls_run_at_the_same_time():
     together = threading.Barrier(LIMIT, timeout=30)
     assert for_each(range(LIMIT), lambda n: n + 0 * together.wait(), 60) == [*range(LIMIT)]
     with pytest.raises(ZeroDivisionError):
         for_each([1, 0], lambda n: 1 // n, 60)
 
 
-def test_a_signal_that_reaches_a_worker_ends_the_wait() -> None:
+def test_a_signal_that_reaches_a_worker_ends_the_wait():
     """The kernel can choose any thread, but only the main thread runs Python's handlers."""
     end, has_returned = threading.Event(), threading.Event()
 
-    def work(_item: int) -> None:
+    def work(_item):
         time.sleep(0.05)  # the main thread begins to wait
         signal.raise_signal(signal.SIGUSR2)
         end.wait(10)
@@ -154,11 +151,11 @@ def test_a_signal_that_reaches_a_worker_ends_the_wait() -> None:
         signal.signal(signal.SIGUSR2, before)
 
 
-def test_blocked_calls_are_abandoned() -> None:
+def test_blocked_calls_are_abandoned():
     """Items that still wait for a thread are not started any more."""
     end, started = threading.Event(), list[int]()
 
-    def work(item: int) -> int:
+    def work(item):
         started.append(item)
         return item if item == 0 else int(end.wait(30))
 

@@ -11,13 +11,13 @@ from couchdiscover_sandbox.loopback import Addresses
 from couchdiscover_sandbox.testbed import API
 from tests.support.network import IPV6, SIX
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import QUICK, Make, intercept
+from tests.support.setups.nodes import QUICK, intercept
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.own_network(IPV6)
-def test_a_cluster_forms_and_grows_on_an_ipv6_only_network(any_sandbox: Make) -> None:
+def test_a_cluster_forms_and_grows_on_an_ipv6_only_network(any_sandbox):
     sandbox = form_cluster(any_sandbox(2, addresses=Addresses(f"{SIX}1")))
     sandbox.scale(3)
     for pod in reversed(sandbox.pods):
@@ -29,7 +29,7 @@ def test_a_cluster_forms_and_grows_on_an_ipv6_only_network(any_sandbox: Make) ->
 
 
 @pytest.mark.own_network(IPV6)
-def test_a_firewall_that_drops_packets(real_sandbox: Make) -> None:
+def test_a_firewall_that_drops_packets(real_sandbox):
     """The nodes answer over HTTP, and resolve each other's names to addresses that never answer.
     CouchDB then needs more than 10 s for ``_system``."""
     sandbox = real_sandbox(3, running=False)
@@ -51,7 +51,7 @@ def test_a_firewall_that_drops_packets(real_sandbox: Make) -> None:
 @pytest.mark.parametrize(
     ("status", "words"), [(403, "RBAC: access denied"), (503, "no healthy upstream")]
 )
-def test_a_service_mesh_that_rejects_requests(make_sandbox: Make, status: int, words: str) -> None:
+def test_a_service_mesh_that_rejects_requests(make_sandbox, status, words):
     """The message quotes the mesh's answer once."""
     sandbox = make_sandbox(3)
     refusal = Response(status, words, {"content-type": "text/plain", "server": "istio-envoy"})

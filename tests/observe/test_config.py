@@ -19,10 +19,10 @@ REQUIRED = {"require_valid_user": "true"}
         pytest.param(REQUIRED | {"require_valid_user_except_for_up": "true"}, False, id="but /_up"),
     ],
 )
-def test_whether_up_needs_a_login(chttpd: dict[str, str], needs_login: bool) -> None:
+def test_whether_up_needs_a_login(chttpd, needs_login):
     assert config_of({"chttpd": chttpd}).up_needs_login == needs_login
 
 
-def test_settings_of_one_node_are_not_compared() -> None:
+def test_settings_of_one_node_are_not_compared():
     sections = {"chttpd": {"port": "1"}, "cluster": {"n": "1", "q": "1"}, "admins": {"ann": "x"}}
     assert [*config_of(sections).common] == ["[cluster] q"]

@@ -7,9 +7,8 @@ Such nodes must be detected beforehand.
 import pytest
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Unaware
-from couchdiscover.couch.shards import ShardMap, VolumeMarker
+from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.observe.join_conflicts import with_join_conflicts
 from couchdiscover.observe.volume_conflicts import find_volume_conflicts
 from tests.support.stubs.observations import DEAD, database, name, node, observation
@@ -26,9 +25,7 @@ ORDERS, SHOP = database("orders", 0, revision="1-a"), database("shop", 1, revisi
         pytest.param(["1-b"], {"couchdb-1": "has its own databases: shop"}, id="both have more"),
     ],
 )
-def test_two_members_of_which_one_does_not_list_the_other(
-    known_to_second: list[str], conflicts: dict[str, str]
-) -> None:
+def test_two_members_of_which_one_does_not_list_the_other(known_to_second, conflicts):
     seen = observation(
         node(0, 1, maps=[ORDERS]),
         node(1, maps=[ORDERS, SHOP] if "1-a" in known_to_second else [SHOP]),
@@ -38,14 +35,14 @@ def test_two_members_of_which_one_does_not_list_the_other(
     assert with_join_conflicts(ScriptedNodes(seen, answers).readers).join_conflicts == conflicts
 
 
-def test_a_node_that_cannot_be_compared_is_neither_joined_nor_refused() -> None:
+def test_a_node_that_cannot_be_compared_is_neither_joined_nor_refused():
     seen = observation(node(0, maps=[ORDERS]), node(1, maps=[SHOP]), size=2)
     found = with_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: error(500, "timeout")}).readers)
     assert [available.pod for available in found.nodes] == ["couchdb-0"]
     assert ([*found.unavailable], found.join_conflicts) == (["couchdb-1"], {})
 
 
-def with_empty_users(ordinal: int, holder: int | str) -> Node:
+def with_empty_users(ordinal, holder):
     users = database("_users", holder, revision=f"1-{ordinal}")
     return node(ordinal, maps=[users], empty_system_databases=frozenset({"_users"}))
 
@@ -63,7 +60,7 @@ def with_empty_users(ordinal: int, holder: int | str) -> Node:
         pytest.param([node(0), with_empty_users(1, DEAD)], [1], id="under an old name"),
     ],
 )
-def test_which_empty_databases_are_duplicates(nodes: list[Node], pods: list[int]) -> None:
+def test_which_empty_databases_are_duplicates(nodes, pods):
     seen = observation(*nodes, size=len(nodes))
     found = with_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing()}).readers)
     assert found.duplicate_system_databases == {
@@ -72,7 +69,7 @@ def test_which_empty_databases_are_duplicates(nodes: list[Node], pods: list[int]
     assert found.join_conflicts == {}
 
 
-def test_a_node_that_has_deleted_a_database_of_the_cluster_must_not_join() -> None:
+def test_a_node_that_has_deleted_a_database_of_the_cluster_must_not_join():
     seen = observation(node(0, maps=[ORDERS]), node(1, dbs_seq=2), size=2)
     found = with_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing("1-a")}).readers)
     assert found.join_conflicts == {"couchdb-1": "deleted databases of the cluster: orders"}
@@ -97,9 +94,7 @@ CREATED_AGAIN = replace(EDITED, suffix=".1800000000", revision="3-c")
         ),
     ],
 )
-def test_volumes_with_different_shard_maps(
-    latest: ShardMap, history: list[str], is_conflict: bool
-) -> None:
+def test_volumes_with_different_shard_maps(latest, history, is_conflict):
     """The volume of couchdb-0 is older than the database."""
     seen = observation(node(0), node(1, maps=[OLDER]), node(2, maps=[latest]))
     nodes = ScriptedNodes(seen, {f"couchdb-2 {REVS_DIFF}": knowing(*history, latest.revision)})
@@ -114,9 +109,7 @@ def test_volumes_with_different_shard_maps(
         pytest.param((DEAD,), True, id="the adoption has only begun"),
     ],
 )
-def test_a_database_that_was_created_again_on_a_marked_volume(
-    old_members: tuple[str, ...], is_conflict: bool
-) -> None:
+def test_a_database_that_was_created_again_on_a_marked_volume(old_members, is_conflict):
     marker = VolumeMarker(name(2), "2", {})
     owner = node(2, *old_members, maps=[CREATED_AGAIN], volume_marker=marker)
     seen = observation(node(0), node(1, maps=[OLDER]), owner)

@@ -4,7 +4,6 @@ The advice depends on the cause, so the likeliest one must be reported.
 """
 
 import socket
-from typing import Any
 
 import pytest
 
@@ -31,9 +30,9 @@ COOKIE = "use the same Erlang cookie"
     ],
 )
 def test_dns_and_topology_decide_the_likeliest_cause_of_a_disconnection(
-    monkeypatch: pytest.MonkeyPatch, resolving: list[str], topology: dict[str, Any], cause: str
-) -> None:
-    def resolve(host: str, _port: None) -> None:
+    monkeypatch, resolving, topology, cause
+):
+    def resolve(host, _port):
         if host not in resolving:
             raise socket.gaierror
 
@@ -49,7 +48,7 @@ def test_dns_and_topology_decide_the_likeliest_cause_of_a_disconnection(
         pytest.param(error(500, "timeout"), [UNHEARD], id="the member could be running"),
     ],
 )
-def test_connecting_to_a_member_without_a_pod(answer: object, errors: list[str]) -> None:
+def test_connecting_to_a_member_without_a_pod(answer, errors):
     seen = observation(member(0, DEAD, connected=names(0)), size=1)
     nodes = ScriptedNodes(seen, {f"GET /_node/{DEAD}/_config/cluster": answer})
     (found,) = Connector().connect_members(nodes.readers).nodes
@@ -64,7 +63,7 @@ def test_connecting_to_a_member_without_a_pod(answer: object, errors: list[str])
         pytest.param(0, [{name(1)}, {name(0)}, set()], id="a pod tries only those of its node"),
     ],
 )
-def test_which_connections_are_tried(own_pod: int | None, tried: list[set[str]]) -> None:
+def test_which_connections_are_tried(own_pod, tried):
     """couchdb-1 has no connection."""
     seen = observation(
         member(0, 1, 2, connected=names(0, 2)),

@@ -11,10 +11,8 @@ import pytest
 from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_TRIES
 from couchdiscover_sandbox.couchdb.accounts import LOCKOUT_FAILURES
 from couchdiscover_sandbox.couchdb.node import SlowStart
-from couchdiscover_sandbox.http import Request
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.nodes import Make, fail_requests, intercept
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
 
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}
@@ -34,13 +32,13 @@ WITHIN_THE_PAUSE = SlowStart(hashing=LAST_LOGIN_PAUSE - 1)
 MUCH_LONGER = SlowStart(hashing=3 * LAST_LOGIN_PAUSE)
 
 
-def most_failed_logins(sandbox: Sandbox) -> int:
+def most_failed_logins(sandbox):
     """Returns the number of failed logins at the node that has seen the most."""
     failures = Counter(sent.pod for sent in sandbox.requests() if sent.status in (401, 403))
     return max(failures.values(), default=0)
 
 
-def restart_slowly(sandbox: Sandbox, slow_start: SlowStart) -> None:
+def restart_slowly(sandbox, slow_start):
     sandbox.stop(STARTING)
     sandbox.node(STARTING).slow_start = slow_start
     sandbox.restart(STARTING)
@@ -60,7 +58,7 @@ def test_two_commands_with_a_wrong_password_do_not_lock_the_account(
     assert most_failed_logins(sandbox) < LOCKOUT_FAILURES
 
 
-def test_the_parts_of_a_command_remember_the_former_password(make_sandbox: Make) -> None:
+def test_the_parts_of_a_command_remember_the_former_password(make_sandbox):
     """The Secret has changed, and no pod has restarted yet."""
     sandbox = form_cluster(make_sandbox(3))
     former = sandbox.deployment.password
@@ -71,15 +69,13 @@ def test_the_parts_of_a_command_remember_the_former_password(make_sandbox: Make)
 @pytest.mark.parametrize(
     ("password", "code", "failed"), [("the-new-one", 0, 1), ("wrong", 5, LOGIN_TRIES)]
 )
-def test_a_rollout_brings_a_new_password(
-    make_sandbox: Make, password: str, code: int, failed: int
-) -> None:
+def test_a_rollout_brings_a_new_password(make_sandbox, password, code, failed):
     """The new pods keep their addresses, so the command cannot tell that they are new."""
     sandbox = form_cluster(make_sandbox(2))
     sandbox.rotate(password="the-new-one")
     sandbox.set_rollout(is_running=True)
 
-    def finish_the_rollout() -> None:
+    def finish_the_rollout():
         for pod in sandbox.pods:
             sandbox.restart(pod)
         sandbox.set_rollout(is_running=False)
@@ -92,9 +88,7 @@ def test_a_rollout_brings_a_new_password(
 
 @pytest.mark.parametrize("is_ready", [True, False], ids=["Ready", "not Ready"])
 @pytest.mark.parametrize("pod", [None, STARTING], ids=["from outside", "in the pod"])
-def test_a_new_node_gets_time_to_hash_its_password(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, pod: str | None, is_ready: bool
-) -> None:
+def test_a_new_node_gets_time_to_hash_its_password(make_sandbox, monkeypatch, pod, is_ready):
     sandbox = make_sandbox(2)
     monkeypatch.setattr(sandbox, "is_ready", lambda _: is_ready)
     restart_slowly(sandbox, WITHIN_THE_PAUSE)
@@ -102,14 +96,14 @@ def test_a_new_node_gets_time_to_hash_its_password(
     assert most_failed_logins(sandbox) > 0
 
 
-def test_failed_logins_are_forgotten_once_the_node_has_accepted_one(make_sandbox: Make) -> None:
+def test_failed_logins_are_forgotten_once_the_node_has_accepted_one(make_sandbox):
     """The node starts again and again while we wait for its peer, and each start costs a login."""
     sandbox = make_sandbox(2)
     sandbox.stop("couchdb-0")
     now = sandbox.network.now
     starts = [now() + 15 * number for number in range(1, LOCKOUT_FAILURES + 2)]
 
-    def restart_when_due(_pod: str, request: Request) -> None:
+    def restart_when_due(_pod, request):
         if starts and "/statefulsets/" in request.path and now() >= starts[0]:
             starts.pop(0)
             restart_slowly(sandbox, WITHIN_THE_PAUSE)
@@ -120,7 +114,7 @@ def test_failed_logins_are_forgotten_once_the_node_has_accepted_one(make_sandbox
     assert all(sent.status != 403 for sent in ended.requests), "the account was locked"
 
 
-def test_a_member_may_take_any_time_to_hash_its_password(make_sandbox: Make) -> None:
+def test_a_member_may_take_any_time_to_hash_its_password(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     restart_slowly(sandbox, MUCH_LONGER)
     ended = run(sandbox, "--timeout=60s").expect(0)
@@ -128,7 +122,7 @@ def test_a_member_may_take_any_time_to_hash_its_password(make_sandbox: Make) -> 
     assert "password is incorrect" not in ended.json["message"]
 
 
-def test_a_command_that_does_not_wait_does_not_blame_a_starting_member(make_sandbox: Make) -> None:
+def test_a_command_that_does_not_wait_does_not_blame_a_starting_member(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     restart_slowly(sandbox, MUCH_LONGER)
     ended = run(sandbox, "check")
@@ -137,9 +131,7 @@ def test_a_command_that_does_not_wait_does_not_blame_a_starting_member(make_sand
 
 
 @pytest.mark.slow
-def test_a_member_that_starts_with_another_password_is_blamed_afterwards(
-    make_sandbox: Make,
-) -> None:
+def test_a_member_that_starts_with_another_password_is_blamed_afterwards(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     old = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
     sandbox.rotate(password="the-new-one")
@@ -150,7 +142,7 @@ def test_a_member_that_starts_with_another_password_is_blamed_afterwards(
     assert all(sent.status != 403 for sent in ended.requests)
 
 
-def test_a_peer_that_lists_no_administrators_yet_is_not_blamed(make_sandbox: Make) -> None:
+def test_a_peer_that_lists_no_administrators_yet_is_not_blamed(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     restart_slowly(sandbox, SlowStart(loading=10))
     ended = run(sandbox, pod="couchdb-0").expect(0)
@@ -159,9 +151,7 @@ def test_a_peer_that_lists_no_administrators_yet_is_not_blamed(make_sandbox: Mak
 
 
 @pytest.mark.parametrize(("status", "code"), [(500, 0), (401, 5)])
-def test_the_password_replaces_a_failed_session_unless_it_was_rejected(
-    make_sandbox: Make, status: int, code: int
-) -> None:
+def test_the_password_replaces_a_failed_session_unless_it_was_rejected(make_sandbox, status, code):
     sandbox = form_cluster(make_sandbox(1))
     intercept(sandbox, fail_requests("couchdb-0", path="/_session", status=status))
     assert f"POST /_session returned {status}" in run(sandbox, "check").expect(code).err
@@ -175,9 +165,7 @@ def test_the_password_replaces_a_failed_session_unless_it_was_rejected(
         pytest.param("chttpd_auth/secret", "with ümlaut, and a comma", id="an unusual secret"),
     ],
 )
-def test_a_pod_needs_no_login_to_a_peer_with_unusual_settings(
-    make_sandbox: Make, setting: str, value: str
-) -> None:
+def test_a_pod_needs_no_login_to_a_peer_with_unusual_settings(make_sandbox, setting, value):
     """The peer must accept the session that the pod signs."""
     sandbox = form_cluster(make_sandbox(2))
     configure(sandbox, sandbox.pods, setting, value)

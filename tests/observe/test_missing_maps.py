@@ -23,7 +23,7 @@ SHOP, ORDERS = database("shop", 0), database("orders", 0)
         ("a node has come or gone", True),
     ],
 )
-def test_when_a_new_database_is_added_to_the_goal(event: str, is_extended: bool) -> None:
+def test_when_a_new_database_is_added_to_the_goal(event, is_extended):
     missing, behind = MissingMaps(ignore_progress), node(1, 0, 9)
     outside = node(9, 0, 1, maps=[SHOP])
     nodes = FakeNodes(
@@ -52,14 +52,12 @@ def test_when_a_new_database_is_added_to_the_goal(event: str, is_extended: bool)
         pytest.param({"a": ["orders", "shop"]}, False, {"a": 2}, id="known maps stay missing"),
     ],
 )
-def test_how_many_maps_are_missing(
-    lacking: dict[str, list[str]], has_source: bool, counts: dict[str, int]
-) -> None:
+def test_how_many_maps_are_missing(lacking, has_source, counts):
     assert count_missing(["a"], lacking, has_source=has_source) == counts
 
 
 @pytest.mark.parametrize("all_answer", [True, False])
-def test_progress_is_reported_only_if_all_nodes_answer(all_answer: bool) -> None:
+def test_progress_is_reported_only_if_all_nodes_answer(all_answer):
     nodes = FakeNodes(observation(node(0, 1, 2, maps=[SHOP]), node(1, 0, 2), node(2, 0, 1)))
     if not all_answer:
         nodes[2].failures["_revs_diff"] = DAMAGED
@@ -68,14 +66,14 @@ def test_progress_is_reported_only_if_all_nodes_answer(all_answer: bool) -> None
     assert [report.left for report in reports] == ([2] if all_answer else [])
 
 
-def test_a_node_with_an_outdated_map_is_not_asked_for_a_deletion() -> None:
+def test_a_node_with_an_outdated_map_is_not_asked_for_a_deletion():
     newer = database("shop", 0, revision="2-a")
     nodes = FakeNodes(observation(node(0, 1, maps=[newer]), node(1, 0, maps=[SHOP]), size=2))
     MissingMaps(ignore_progress).update(nodes.readers, has_same_nodes=True)
     assert nodes[1].paths == ["/_node/_local/_dbs/_revs_diff"]
 
 
-def test_the_maps_of_a_member_outside_the_statefulset_count() -> None:
+def test_the_maps_of_a_member_outside_the_statefulset_count():
     outside = node(9, 0, 1, maps=[SHOP, ORDERS])
     pods = node(0, 1, 9, maps=[SHOP]), node(1, 0, 9, maps=[SHOP])
     nodes = FakeNodes(observation(*pods, size=2, outside_volumes={outside.name: "9"}), outside)
@@ -91,14 +89,14 @@ def test_the_maps_of_a_member_outside_the_statefulset_count() -> None:
         pytest.param(RING_SECONDS - 1, 2, False, id="CouchDB still has time"),
     ],
 )
-def test_when_maps_are_stalled(seconds: float, left: int, is_stalled: bool) -> None:
+def test_when_maps_are_stalled(seconds, left, is_stalled):
     nodes = FakeNodes(observation(node(0, 1, maps=[SHOP, ORDERS]), node(1, 0), size=2))
     missing = MissingMaps(ignore_progress)
     missing.find_stalled(missing.update(nodes.readers, has_same_nodes=True).values, 0)
     assert bool(missing.find_stalled({name(1): left}, seconds)) is is_stalled
 
 
-def test_equal_maps_need_no_request_and_no_progress() -> None:
+def test_equal_maps_need_no_request_and_no_progress():
     nodes = FakeNodes(observation(node(0, 1, maps=[SHOP]), node(1, 0, maps=[SHOP]), size=2))
     reports = list[Progress]()
     MissingMaps(reports.append).update(nodes.readers, has_same_nodes=True)

@@ -3,8 +3,6 @@
 For example, a database is not new merely because the node that knows it has returned.
 """
 
-from typing import Any
-
 import pytest
 
 from couchdiscover.cluster.nodes import Config, MaintenanceOwner
@@ -25,16 +23,14 @@ REFILLING = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.
         pytest.param({"config": REFILLING}, False, id="the maintenance mode has begun"),
     ],
 )
-def test_a_database_is_new_only_if_it_appears_on_an_undisturbed_node(
-    changes: dict[str, Any], is_new: bool
-) -> None:
+def test_a_database_is_new_only_if_it_appears_on_an_undisturbed_node(changes, is_new):
     databases, before = NewDatabases(), observation(member(0, 1))
     databases.update_and_find_files(before, before)
     now = observation(member(0, 1, maps=[SHOP], **changes))
     assert databases.update_and_find_files(now, before).databases == (["shop"] if is_new else [])
 
 
-def test_a_node_that_returns_brings_no_new_database() -> None:
+def test_a_node_that_returns_brings_no_new_database():
     databases, before = NewDatabases(), observation(member(0, 1))
     databases.update_and_find_files(before, before)
     assert not databases.update_and_find_files(
@@ -49,7 +45,7 @@ def test_a_node_that_returns_brings_no_new_database() -> None:
         pytest.param(REFILLING, True, id="it is compared after the maintenance mode"),
     ],
 )
-def test_a_member_is_outside_the_statefulset(config: Config, is_new: bool) -> None:
+def test_a_member_is_outside_the_statefulset(config, is_new):
     databases, before = NewDatabases(), observation(member(0, 9, config=config))
     databases.update_and_find_files(before, before)
     now = observation(member(0, 9, maps=[SHOP], config=config))

@@ -5,16 +5,14 @@ from the wrong node, failed logins, and data that should be read only when neede
 """
 
 from hashlib import pbkdf2_hmac
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
-from couchdiscover.cluster.nodes import Config, Node, Unavailability
-from couchdiscover.cluster.observation import Observation
+from couchdiscover.cluster.nodes import Config, Unavailability
 from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, NoAnswer, SetupState
 from couchdiscover.couch.records import VOLUME_MARKER
-from couchdiscover.couch.shards import DBS, ShardFile, ShardMap
+from couchdiscover.couch.shards import DBS, ShardFile
 from couchdiscover.kube.topology import Place, Volume
 from couchdiscover.net.address import Credentials
 from couchdiscover.observe.copies.file_settings import has_own_settings
@@ -48,14 +46,12 @@ TIMED_OUT = NoAnswer("timed out", timed_out=True)
 OUTSIDE = "couchdb@elsewhere.example"
 
 
-def observer_of(nodes: FakeNodes) -> Observer:
+def observer_of(nodes):
     report = ignore_progress
     return Observer(nodes.pool, CopyWatch(report), MissingMaps(report), RefillIndexes(report))
 
 
-def observe(
-    nodes: FakeNodes, previous: Observation | None = None, observer: Observer | None = None
-) -> Observation:
+def observe(nodes, previous=None, observer=None):
     blank = replace(nodes.readers.observation, nodes=(), unavailable={})
     observer = observer or observer_of(nodes)
     return observer.observe(blank, previous, Depth.NEW_VOLUMES, lambda _: False)
@@ -78,9 +74,7 @@ def observe(
         ),
     ],
 )
-def test_when_the_kubernetes_node_is_blamed(
-    failure: CouchFailure, unready: bool, kubernetes_node: str, message: str
-) -> None:
+def test_when_the_kubernetes_node_is_blamed(failure, unready, kubernetes_node, message):
     seen = observation(node(0), size=1, unready_pods=frozenset({"couchdb-0"} if unready else ()))
     pod = replace(seen.topology.expected[0], place=Place(kubernetes_node=kubernetes_node))
     nodes = FakeNodes(replace(seen, topology=replace(seen.topology, expected=(pod,))))
@@ -88,7 +82,7 @@ def test_when_the_kubernetes_node_is_blamed(
     assert observe(nodes).unavailable["couchdb-0"].message == message
 
 
-def test_a_node_that_fails_a_later_request_is_unavailable() -> None:
+def test_a_node_that_fails_a_later_request_is_unavailable():
     nodes = FakeNodes(observation(node(0), node(1), size=2))
     nodes[1].failures["_all_dbs"] = DAMAGED
     seen = observe(nodes)
@@ -102,7 +96,7 @@ def test_a_node_that_fails_a_later_request_is_unavailable() -> None:
         pytest.param(name(0), set(), id="two nodes have the same name"),
     ],
 )
-def test_the_node_of_another_pod_answers(name_at_first: str, misplaced: set[str]) -> None:
+def test_the_node_of_another_pod_answers(name_at_first, misplaced):
     records = node(0, name=name_at_first), node(1, name=name(0))
     unavailable = observe(FakeNodes(observation(*records, size=2))).unavailable
     assert unavailable.keys() == misplaced
@@ -110,7 +104,7 @@ def test_the_node_of_another_pod_answers(name_at_first: str, misplaced: set[str]
 
 
 @pytest.mark.parametrize("is_own", [True, False], ids=["own", "copied from another _dbs"])
-def test_a_volume_marker_counts_only_for_its_own_volume(is_own: bool) -> None:
+def test_a_volume_marker_counts_only_for_its_own_volume(is_own):
     nodes = FakeNodes(observation(node(0), size=1))
     dbs = nodes[0].files[DBS]
     marker = {"format": 1, "node": name(0), "uuid": dbs.uuid if is_own else "other", "seen": {}}
@@ -125,7 +119,7 @@ def test_a_volume_marker_counts_only_for_its_own_volume(is_own: bool) -> None:
         pytest.param(False, {"couchdb@new", name(0)}, id="another node has the address"),
     ],
 )
-def test_when_the_name_is_read_again(has_same_volume: bool, connected: set[str]) -> None:
+def test_when_the_name_is_read_again(has_same_volume, connected):
     nodes = FakeNodes(observation(node(0), size=1))
     previous = observe(nodes)
     nodes[0].record = node(0, name="couchdb@new", connected=frozenset(connected))
@@ -134,7 +128,7 @@ def test_when_the_name_is_read_again(has_same_volume: bool, connected: set[str])
     assert observe(nodes, previous).available_names == {"couchdb@new"}
 
 
-def test_a_member_without_a_pod_is_read_through_a_connected_node_until_it_leaves() -> None:
+def test_a_member_without_a_pod_is_read_through_a_connected_node_until_it_leaves():
     nodes = FakeNodes(observation(node(0), node(1, OUTSIDE), size=2))
     previous = observe(nodes)
     assert previous.outside_volumes == {
@@ -151,9 +145,7 @@ def test_a_member_without_a_pod_is_read_through_a_connected_node_until_it_leaves
         pytest.param({"/opt/couchdb/etc/local.d": Volume(True)}, None, id="the UUID is kept"),
     ],
 )
-def test_replications_are_read_only_if_the_uuid_is_at_risk(
-    volumes: dict[str, Volume], has_replications: bool | None
-) -> None:
+def test_replications_are_read_only_if_the_uuid_is_at_risk(volumes, has_replications):
     nodes = FakeNodes(observation(*cluster(0, 1), size=2, volumes=volumes))
     assert observe(nodes).has_replications is has_replications
 
@@ -165,7 +157,7 @@ def test_replications_are_read_only_if_the_uuid_is_at_risk(
         pytest.param(False, {"_global_changes"}, id="a file of CouchDB 1.x does not count"),
     ],
 )
-def test_whether_a_system_database_is_blank(is_sharded: bool, blank: set[str]) -> None:
+def test_whether_a_system_database_is_blank(is_sharded, blank):
     nodes = FakeNodes(observation(node(0, maps=[database("_global_changes", 0)]), size=1))
     if is_sharded:
         nodes[0].file("_global_changes").documents.append("a")
@@ -182,7 +174,7 @@ def test_whether_a_system_database_is_blank(is_sharded: bool, blank: set[str]) -
         pytest.param({"timeout": 0, "rollout": True}, True, id="not even for a rollout"),
     ],
 )
-def test_whether_the_first_refused_login_is_final(changes: dict[str, Any], is_final: bool) -> None:
+def test_whether_the_first_refused_login_is_final(changes, is_final):
     nodes = FakeNodes(observation(node(0), size=1, **changes))
     nodes[0].failures["/"] = REFUSED
     assert (observe(nodes).unavailable["couchdb-0"].kind is Unavailability.DENIED) is is_final
@@ -191,13 +183,13 @@ def test_whether_the_first_refused_login_is_final(changes: dict[str, Any], is_fi
 FORMER = Credentials("admin", "former")
 
 
-def with_former_hash() -> FakeNodes:
+def with_former_hash():
     """The run is in couchdb-0, which tells that only the former password can match at couchdb-1."""
     seen = observation(node(0, 1), node(1, 0), size=2, own_pod=0)
     nodes = FakeNodes(seen, credentials=replace(ADMIN, former=FORMER))
     key = pbkdf2_hmac("sha1", FORMER.password.encode(), b"5a17", 1).hex()
 
-    def tell_the_hash_of_the_peer(path: str) -> None:
+    def tell_the_hash_of_the_peer(path):
         if path.endswith("/_config"):
             nodes[0].admins = {"admin": f"-pbkdf2-{key},5a17,1"}
 
@@ -206,7 +198,7 @@ def with_former_hash() -> FakeNodes:
     return nodes
 
 
-def test_former_credentials_that_alone_can_match_get_all_tries() -> None:
+def test_former_credentials_that_alone_can_match_get_all_tries():
     nodes = with_former_hash()
     observer = observer_of(nodes)
     for _ in range(POD_LOGIN_TRIES):
@@ -218,7 +210,7 @@ def test_former_credentials_that_alone_can_match_get_all_tries() -> None:
     assert seen.unavailable["couchdb-1"].kind is Unavailability.DENIED
 
 
-def test_a_password_that_cannot_match_is_not_tried_after_the_former_one() -> None:
+def test_a_password_that_cannot_match_is_not_tried_after_the_former_one():
     nodes = with_former_hash()
     observer = observer_of(nodes)
     nodes[0].failures[f"{name(1)}/_config"] = DAMAGED  # so both passwords are tried once
@@ -241,21 +233,19 @@ def test_a_password_that_cannot_match_is_not_tried_after_the_former_one() -> Non
         pytest.param(REFUSED, 1, id="more logins would lock the account"),
     ],
 )
-def test_whether_a_node_gets_more_requests_after_a_failure(
-    failure: CouchFailure, requests: int
-) -> None:
+def test_whether_a_node_gets_more_requests_after_a_failure(failure, requests):
     nodes = FakeNodes(observation(node(0), size=1))
     nodes[0].failures["/"] = failure
     answers = nodes.readers.ask("abc", lambda _: name(0), lambda reader, _: reader.membership())
     assert (len(nodes[0].paths), [*answers.failures]) == (requests, ["a", "b", "c"])
 
 
-def test_an_unavailable_pod_has_no_reader() -> None:
+def test_an_unavailable_pod_has_no_reader():
     with pytest.raises(CouchFailure, match="couchdb-1 is not available"):
         FakeNodes(observation(node(0))).readers.of_pod("couchdb-1")
 
 
-def users_on(*holders: int | str) -> list[ShardMap]:
+def users_on(*holders):
     return [database("_users", *holders)]
 
 
@@ -277,7 +267,7 @@ UNNAMED = "nonode@nohost"
         ),
     ],
 )
-def test_whether_only_this_node_has_an_empty_system_database(record: Node, is_blank: bool) -> None:
+def test_whether_only_this_node_has_an_empty_system_database(record, is_blank):
     assert (
         bool(observe(FakeNodes(observation(record, size=1))).nodes[0].empty_system_databases)
         is is_blank
@@ -292,9 +282,7 @@ def test_whether_only_this_node_has_an_empty_system_database(record: Node, is_bl
         pytest.param(UNNAMED, "", False, id="a former name"),
     ],
 )
-def test_the_purge_limit_is_requested_only_where_couchdb_can_answer(
-    holder: int | str, maintenance: str, is_read: bool
-) -> None:
+def test_the_purge_limit_is_requested_only_where_couchdb_can_answer(holder, maintenance, is_read):
     config = Config({}, maintenance=maintenance, default_security="everyone")
     record = node(0, 1, maps=users_on(holder), files=USERS_FILES, config=config)
     nodes = FakeNodes(observation(record, size=1))
@@ -310,5 +298,5 @@ def test_the_purge_limit_is_requested_only_where_couchdb_can_answer(
         pytest.param([member(0, 1), member(1, 0, state=SetupState.ENABLED)], id="not finished"),
     ],
 )
-def test_replications_are_read_only_from_a_whole_cluster(records: list[Node]) -> None:
+def test_replications_are_read_only_from_a_whole_cluster(records):
     assert observe(FakeNodes(observation(*records, size=2))).has_replications is None

@@ -40,9 +40,7 @@ LONGEST_POD = "c" * 61 + "-0"
         (900, 156, 4, "900 (4+ behind)"),
     ],
 )
-def test_a_sample_does_not_look_like_a_complete_check(
-    copies: int | None, verified: int | None, behind: int | None, cell: str
-) -> None:
+def test_a_sample_does_not_look_like_a_complete_check(copies, verified, behind, cell):
     node = replace(NODE, copies=copies, copies_verified=verified, copies_behind=behind)
     header, row = node_table([node], 100)
     assert row[header.index("COPIES") : header.index("VERSION")].strip() == cell
@@ -62,13 +60,13 @@ def test_a_sample_does_not_look_like_a_complete_check(
     ],
     ids=["short names", "a sample", "a long Kubernetes node", "the longest pod", "nothing known"],
 )
-def test_columns_are_left_out_to_fit_80_characters(node: NodeReport, header: str) -> None:
+def test_columns_are_left_out_to_fit_80_characters(node, header):
     lines = node_table([node], 80)
     assert lines[0].split() == header.split()
     assert max(map(len, lines)) <= 80
 
 
-def test_colour_marks_what_needs_attention_and_changes_nothing_else() -> None:
+def test_colour_marks_what_needs_attention_and_changes_nothing_else():
     statuses = NodeStatus.SERVING, NodeStatus.DRAINED, NodeStatus.NO_DATA, NodeStatus.UNREACHABLE
     nodes = [replace(NODE, status=status) for status in statuses]
     lines = node_table(nodes, 80, colour=True)
@@ -81,9 +79,7 @@ def test_colour_marks_what_needs_attention_and_changes_nothing_else() -> None:
     ("no_color", "term", "expected"),
     [("", "xterm", True), ("0", "xterm", False), ("", "dumb", False)],
 )
-def test_the_environment_can_forbid_colour(
-    monkeypatch: pytest.MonkeyPatch, no_color: str, term: str, *, expected: bool
-) -> None:
+def test_the_environment_can_forbid_colour(monkeypatch, no_color, term, *, expected):
     monkeypatch.setenv("NO_COLOR", no_color)
     monkeypatch.setenv("TERM", term)
     assert allows_colour() is expected

@@ -35,9 +35,7 @@ TEXT = st.characters(codec="utf-8", exclude_characters="*")  # of which masks co
     st.sampled_from(FORMS),
     st.text(max_size=20),
 )
-def test_secrets_are_masked_in_every_encoding(
-    secret: str, form: Callable[[str], str], around: str
-) -> None:
+def test_secrets_are_masked_in_every_encoding(secret, form, around):
     redactor = Redactor()
     redactor.hide("hunter", secret, "")
     cleaned = redactor.clean(around + form(secret) + around)
@@ -60,13 +58,13 @@ NAMES = ("couchdb-0", "couchdb", "couchdb@couchdb-0.couchdb.db.svc", "10.0.0.4:5
         ("hunter\udcff", "hunter%FF", "***"),  # a variable that is not UTF-8
     ],
 )
-def test_names_that_contain_a_secret_are_not_masked(secret: str, text: str, cleaned: str) -> None:
+def test_names_that_contain_a_secret_are_not_masked(secret, text, cleaned):
     redactor = Redactor(lambda: NAMES)
     redactor.hide(secret)
     assert redactor.clean(text) == cleaned
 
 
-def test_secrets_in_the_environment() -> None:
+def test_secrets_in_the_environment():
     redactor = Redactor()
     variables = {"A_PASSWORD": "hunter2000", "COOKIE": "hunter", "PASSWORD_FILE": "/etc/pw"}
     redactor.hide_environment(variables)

@@ -4,9 +4,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
@@ -36,7 +34,7 @@ LATER = 5
         pytest.param([""], 1, id="a login is required"),
     ],
 )
-def test_the_number_of_runs(statuses: list[str | None], runs: int) -> None:
+def test_the_number_of_runs(statuses, runs):
     trigger = Trigger(statuses[0])
     reasons = [trigger.take_reason()]
     for status in statuses[1:] + statuses[-1:] * LATER:
@@ -45,7 +43,7 @@ def test_the_number_of_runs(statuses: list[str | None], runs: int) -> None:
     assert sum(map(bool, reasons)) == runs
 
 
-def test_a_restart_during_a_run_causes_another() -> None:
+def test_a_restart_during_a_run_causes_another():
     trigger = Trigger(CLOSED)
     assert trigger.take_reason()
     trigger.note(DOWN)
@@ -54,18 +52,18 @@ def test_a_restart_during_a_run_causes_another() -> None:
 
 
 @pytest.fixture(autouse=True)
-def _own_shared_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _own_shared_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(watch, "UNFINISHED", tmp_path / "unfinished")
 
 
 @pytest.fixture
-def server() -> Iterator[socket.socket]:
+def server():
     with socket.create_server(("127.0.0.1", 0)) as listening:
         listening.settimeout(30)
         yield listening
 
 
-def answer(server: socket.socket, body: bytes) -> socket.socket:
+def answer(server, body):
     """Answers the first request of the next connection, and returns that connection."""
     connection, _ = server.accept()
     connection.recv(4096)
@@ -81,8 +79,8 @@ def answer(server: socket.socket, body: bytes) -> socket.socket:
     ],
 )
 def test_a_restart_is_noticed_at_once_and_a_failed_run_ends_the_container(
-    server: socket.socket, monkeypatch: pytest.MonkeyPatch, script: str, code: int
-) -> None:
+    server, monkeypatch, script, code
+):
     monkeypatch.setattr(watch, "POLL_SECONDS", 60)
     with ThreadPoolExecutor() as pool:
         ended = pool.submit(supervise, Probe(server.getsockname()[1]), ["sh", "-c", script])
@@ -92,7 +90,7 @@ def test_a_restart_is_noticed_at_once_and_a_failed_run_ends_the_container(
     assert watch.UNFINISHED.exists() == (code == 137)
 
 
-def test_a_killed_run_is_repeated_although_the_node_is_open(server: socket.socket) -> None:
+def test_a_killed_run_is_repeated_although_the_node_is_open(server):
     watch.UNFINISHED.touch()
     with ThreadPoolExecutor() as pool:
         ended = pool.submit(supervise, Probe(server.getsockname()[1]), ["sh", "-c", "exit 5"])
@@ -103,21 +101,19 @@ def test_a_killed_run_is_repeated_although_the_node_is_open(server: socket.socke
 class StoppedProbe(Probe):
     """Finds the node closed, and raises what SIGTERM raises once the file exists."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file):
         self.file = file
 
-    def status(self) -> str:
+    def status(self):
         return CLOSED
 
-    def has_ended(self, seconds: float) -> bool:
+    def has_ended(self, seconds):
         if self.file.exists():
             raise KeyboardInterrupt
         return False
 
 
-def test_sigterm_reaches_the_run_and_the_container_outlives_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sigterm_reaches_the_run_and_the_container_outlives_it(tmp_path, monkeypatch):
     monkeypatch.setattr(watch, "STOP_SECONDS", 0.3)
     log = tmp_path / "log"
     script = f"trap 'echo stopped >{log}; exit 143' TERM; : >{log}; while :; do sleep 0.02; done"
@@ -127,7 +123,7 @@ def test_sigterm_reaches_the_run_and_the_container_outlives_it(
     assert log.read_text() == "stopped\n"
 
 
-def test_only_the_standard_library_is_imported() -> None:
+def test_only_the_standard_library_is_imported():
     script = (
         "import sys; before = {*sys.modules}; import couchdiscover.reopen.__main__; "
         "print(*{name.partition('.')[0] for name in {*sys.modules} - before})"

@@ -5,7 +5,7 @@ The tests corrupt the responses of CouchDB and Kubernetes in many ways, in rando
 
 import json
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -14,37 +14,35 @@ from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import API, Proceed
 from tests.support.checks.guard import DRAWS, Answer, Guard, random_for
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import SITUATIONS, way_out
 
 Fault = Callable[[str, Request, Proceed], Answer]
 
 
-def instead(answer: Answer) -> Fault:
+def instead(answer):
     """Gives this answer, and the request has no effect."""
 
-    def refusal(pod: str, request: Request, proceed: Proceed) -> Answer:
+    def refusal(pod, request, proceed):
         return answer
 
     return refusal
 
 
-def afterwards(answer: Answer) -> Fault:
+def afterwards(answer):
     """Gives this answer after the request has had its effect."""
 
-    def refusal(pod: str, request: Request, proceed: Proceed) -> Answer:
+    def refusal(pod, request, proceed):
         proceed()
         return answer
 
     return refusal
 
 
-def error(status: int, name: str, **headers: str) -> Response:
+def error(status, name, **headers):
     return Response(status, {"error": name, "reason": "of the test", "code": status}, headers)
 
 
-def truncate(pod: str, request: Request, proceed: Proceed) -> Answer:
+def truncate(pod, request, proceed):
     """Closes the connection before the end of the answer."""
     answer = proceed()
     return Wire((answer.encode()[:-9],)) if isinstance(answer, Response) else answer
@@ -66,7 +64,7 @@ ODD_VALUES: list[Any] = [
 ]
 
 
-def replace_value(pod: str, request: Request, proceed: Proceed) -> Answer:
+def replace_value(pod, request, proceed):
     """Replaces a random value in the answer by an odd one."""
     answer = proceed()
     if not isinstance(answer, Response):
@@ -107,11 +105,11 @@ FAULTS: dict[str, Fault] = {
 }
 
 
-def fresh(make: Make) -> Iterator[Sandbox]:
+def fresh(make):
     yield make(3)
 
 
-def complete(make: Make) -> Iterator[Sandbox]:
+def complete(make):
     yield form_cluster(make(3))
 
 
@@ -122,7 +120,7 @@ SCENARIOS = [
 ]
 
 
-def assert_success_is_true(sandbox: Sandbox, command: str) -> None:
+def assert_success_is_true(sandbox, command):
     """Asserts that ``check`` with valid answers agrees. Only ``run`` needs no Ready pod."""
     check = run(sandbox, "check")
     errors = {key for key, level in check.problems.items() if level == "error"}
@@ -134,7 +132,7 @@ def assert_success_is_true(sandbox: Sandbox, command: str) -> None:
 
 @pytest.mark.parametrize("name", FAULTS)
 @pytest.mark.parametrize("draw", range(2 * DRAWS))
-def test_no_harm_and_no_false_success(make_sandbox: Make, name: str, draw: int) -> None:
+def test_no_harm_and_no_false_success(make_sandbox, name, draw):
     """In a random situation, one, some or all answers of a server are broken."""
     chance = random_for(name, draw)
     random.seed(f"{name} {draw}")
@@ -144,7 +142,7 @@ def test_no_harm_and_no_false_success(make_sandbox: Make, name: str, draw: int) 
     first, length = chance.choice([1, chance.randint(1, 40)]), chance.choice([1, 3, 1000])
     count = 0
 
-    def break_answers(pod: str, request: Request, proceed: Proceed) -> Answer:
+    def break_answers(pod, request, proceed):
         nonlocal count
         count += server in (pod, "any")
         if server in (pod, "any") and first <= count < first + length:
@@ -167,14 +165,12 @@ def test_no_harm_and_no_false_success(make_sandbox: Make, name: str, draw: int) 
 
 
 @pytest.mark.parametrize("draw", range(10 * DRAWS))
-def test_odd_kubernetes_objects_cause_no_traceback_or_harmful_write(
-    make_sandbox: Make, draw: int
-) -> None:
+def test_odd_kubernetes_objects_cause_no_traceback_or_harmful_write(make_sandbox, draw):
     """The ``run`` helper itself fails the test if the command prints a traceback."""
     random.seed(f"objects {draw}")
     sandbox = make_sandbox(2)
 
-    def change_objects(pod: str, request: Request, proceed: Proceed) -> Answer:
+    def change_objects(pod, request, proceed):
         return replace_value(pod, request, proceed) if pod == API else proceed()
 
     guard = Guard(sandbox, change_objects)

@@ -12,7 +12,6 @@ Slowed replication keeps a pod that became Ready too early from catching up befo
 """
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -26,9 +25,7 @@ pytestmark = pytest.mark.timeout(3000)  # a history starts nodes up to twenty ti
 
 
 @pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
-def test_a_random_history_loses_no_write_and_keeps_no_pod_down(
-    real_home: Path, tmp_path: Path, draw: int
-) -> None:
+def test_a_random_history_loses_no_write_and_keeps_no_pod_down(real_home, tmp_path, draw):
     """Every second history has slowed replication, so that each night has both kinds."""
     history = generate(random_for("bad days", draw).randrange(1_000_000))
     history = replace(history, settings=replace(history.settings, slow=1 - draw % 2))
@@ -37,7 +34,7 @@ def test_a_random_history_loses_no_write_and_keeps_no_pod_down(
     assert not outcome.journal.faults, f"{outcome.report}\n\n{outcome.journal.file.read_text()}"
 
 
-def test_no_count_is_too_low_after_any_kind_of_restart(real_home: Path, tmp_path: Path) -> None:
+def test_no_count_is_too_low_after_any_kind_of_restart(real_home, tmp_path):
     """On the last day, the pod that has missed writes starts beside peers that are closed too."""
     days = "kill 0 seconds=20; crash 1 seconds=20; kill 2 seconds=25 + kill 0 at=22 + crash 1 at=22"
     outcome = play(History.parse(f"slow=1: {days}"), real_home, tmp_path)
@@ -45,16 +42,12 @@ def test_no_count_is_too_low_after_any_kind_of_restart(real_home: Path, tmp_path
     assert outcome.journal.counts["counts"]
 
 
-def test_the_referee_notices_counts_from_a_node_that_starts_open(
-    real_home: Path, tmp_path: Path
-) -> None:
+def test_the_referee_notices_counts_from_a_node_that_starts_open(real_home, tmp_path):
     outcome = play(History.parse("slow=1 closed=0: crash 1 seconds=60"), real_home, tmp_path)
     assert "counts lack older writes" in outcome.report
 
 
-def test_the_referee_notices_a_pod_that_does_not_wait_for_its_copies(
-    real_home: Path, tmp_path: Path
-) -> None:
+def test_the_referee_notices_a_pod_that_does_not_wait_for_its_copies(real_home, tmp_path):
     """The refill needs about 2,500 small batches, far more than fit into one ``run``."""
     outcome = play(History.parse("slow=1 documents=5000 wait=0: lose 1"), real_home, tmp_path)
     assert "couchdb-1 is Ready with wrong values" in outcome.report

@@ -27,26 +27,26 @@ from tests.support.setups.shard_files import (
 )
 
 
-def scaled_up(make: Make) -> Sandbox:
+def scaled_up(make):
     sandbox = with_orders(make, 1)
     sandbox.scale(3)
     return sandbox
 
 
-def lost_volume(make: Make) -> Sandbox:
+def lost_volume(make):
     sandbox = with_orders(make)
     sandbox.network.skip(60)
     sandbox.lose_volume("couchdb-0")
     return sandbox
 
 
-def restarted(make: Make) -> Sandbox:
+def restarted(make):
     sandbox = with_orders(make)
     sandbox.restart("couchdb-1")
     return sandbox
 
 
-def restored(make: Make) -> Sandbox:
+def restored(make):
     """Restores the volumes under other node names, and in another order."""
     sandbox = with_orders(make)
     sandbox.network.skip(60)
@@ -56,50 +56,50 @@ def restored(make: Make) -> Sandbox:
     return sandbox
 
 
-def backup_without_maps(make: Make) -> Sandbox:
+def backup_without_maps(make):
     sandbox = with_settled_orders(make)
     restored = without_maps(make, sandbox)
     sandbox.close()
     return restored
 
 
-def lost_volume_with_split_copies(make: Make) -> Sandbox:
+def lost_volume_with_split_copies(make):
     sandbox = split_on_one_node(make)
     sandbox.lose_volume("couchdb-2")
     return sandbox
 
 
-def files_of_deleted(make: Make) -> Sandbox:
+def files_of_deleted(make):
     sandbox = with_settled_orders(make)
     restore_files_of_deleted(sandbox)
     return sandbox
 
 
-def node_removed_from_map(make: Make) -> Sandbox:
+def node_removed_from_map(make):
     sandbox = with_settled_orders(make)
     name_wrong_node(sandbox)
     return sandbox
 
 
-def copy_never_filled(make: Make) -> Sandbox:
+def copy_never_filled(make):
     sandbox = with_settled_orders(make)
     name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     return sandbox
 
 
-def dead_name_in_map(make: Make) -> Sandbox:
+def dead_name_in_map(make):
     sandbox = with_settled_orders(make)
     edit_map(sandbox, "orders", lambda by_range: {r: [*n, DEAD] for r, n in by_range.items()})
     return sandbox
 
 
-def larger(make: Make) -> Sandbox:
+def larger(make):
     sandbox = with_orders(make)
     sandbox.scale(4)
     return form_cluster(sandbox)
 
 
-def balanced(make: Make) -> Sandbox:
+def balanced(make):
     sandbox = larger(make)
     assert run(sandbox, "rebalance").code == 0
     sandbox.network.skip(60)
@@ -131,8 +131,8 @@ CASES: dict[str, tuple[Callable[[Make], Sandbox], str, str | None]] = {
 @pytest.mark.parametrize("name", CASES)
 @pytest.mark.timeout(1800)  # a drain is killed after each of its many writes
 def test_a_command_killed_after_any_write_can_be_repeated_without_harm(
-    make_sandbox: Make, name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    make_sandbox, name, monkeypatch
+):
     if "CouchDB copies" in name:
         monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     prepare, command, own_pod = CASES[name]
@@ -164,7 +164,7 @@ def test_a_command_killed_after_any_write_can_be_repeated_without_harm(
     assert at > 1
 
 
-def test_a_killed_drain_that_cannot_move_one_database(make_sandbox: Make) -> None:
+def test_a_killed_drain_that_cannot_move_one_database(make_sandbox):
     """Only the drained node has split it. ``drain`` succeeds once the other nodes have, too."""
     at, words = 0, ("drain", "--pod=couchdb-2")
     while True:

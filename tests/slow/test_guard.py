@@ -9,13 +9,12 @@ import requests
 
 from tests.support.checks.guard import UNNECESSARY, Guard
 from tests.support.running.runs import form_cluster
-from tests.support.setups.nodes import DEAD, Make, ask, finish_setup, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import DEAD, ask, finish_setup, put
 
 NODES, CONFIG, MAPS = (f"/_node/_local/{name}" for name in ("_nodes", "_config", "_dbs"))
 
 
-def send(sandbox: Sandbox, method: str, path: str, body: object = None) -> None:
+def send(sandbox, method, path, body=None):
     """Sends a write to couchdb-1 that looks like one of couchdiscover."""
     host, port = sandbox.address("couchdb-1")
     credentials: Any = (sandbox.deployment.user.encode(), sandbox.deployment.password.encode())
@@ -27,7 +26,7 @@ def send(sandbox: Sandbox, method: str, path: str, body: object = None) -> None:
     )
 
 
-def test_the_guard_flags_harmful_writes_to_fresh_nodes(make_sandbox: Make) -> None:
+def test_the_guard_flags_harmful_writes_to_fresh_nodes(make_sandbox):
     sandbox = make_sandbox(3)
     for pod in sandbox.pods[:2]:
         finish_setup(sandbox, pod)
@@ -43,7 +42,7 @@ def test_the_guard_flags_harmful_writes_to_fresh_nodes(make_sandbox: Make) -> No
         assert error in harmful
 
 
-def test_the_guard_flags_harmful_and_unnecessary_writes_to_a_cluster(make_sandbox: Make) -> None:
+def test_the_guard_flags_harmful_and_unnecessary_writes_to_a_cluster(make_sandbox):
     sandbox = make_sandbox(3)
     guard = Guard(sandbox)
     form_cluster(sandbox)
@@ -65,7 +64,7 @@ def test_the_guard_flags_harmful_and_unnecessary_writes_to_a_cluster(make_sandbo
     assert [text.rpartition(": ")[2] for text in guard.unnecessary] == [UNNECESSARY] * 4
 
 
-def test_shard_maps_may_only_be_copied(make_sandbox: Make) -> None:
+def test_shard_maps_may_only_be_copied(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders")
     put(sandbox, "couchdb-0", f"{MAPS}/orders", ask(sandbox, "couchdb-0", f"{MAPS}/orders"))

@@ -143,7 +143,7 @@ FOUND = {
 
 @pytest.mark.parametrize("case", FOUND)
 @pytest.mark.in_ci
-def test_a_history_that_has_failed_before(case: str) -> None:
+def test_a_history_that_has_failed_before(case):
     HISTORIES.play(FOUND[case])
 
 
@@ -162,14 +162,12 @@ WITH_THE_CHART = {
 
 @pytest.mark.parametrize("case", WITH_THE_CHART)
 @pytest.mark.in_ci
-def test_pods_that_start_closed_all_become_ready(case: str) -> None:
+def test_pods_that_start_closed_all_become_ready(case):
     with HISTORIES.after(f"closed=1: {WITH_THE_CHART[case]}") as actions:
         assert actions.cluster.ready_pods == actions.cluster.pods
 
 
-def test_the_referee_notices_a_node_that_is_admitted_too_early(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_the_referee_notices_a_node_that_is_admitted_too_early(monkeypatch):
     with HISTORIES.after("closed=1: write 0 a") as actions:
         actions.cluster.pause_replication("couchdb-1")
         monkeypatch.setattr(opening, "_decide", lambda _, node: AdmitNode(node.pod))
@@ -178,24 +176,24 @@ def test_the_referee_notices_a_node_that_is_admitted_too_early(
 
 
 @pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
-def test_a_random_history_keeps_the_invariants(draw: int) -> None:
+def test_a_random_history_keeps_the_invariants(draw):
     """After a failure, add the shortest history to ``FOUND``."""
     HISTORIES.play_and_shrink(random_for("history", draw))
 
 
-def plant_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+def plant_a_fault(monkeypatch):
     """Lets each pod become Ready despite a problem that blocks."""
     monkeypatch.setattr(blocking, "_may_serve_unchanged", lambda *_: True)
 
 
-def test_the_generator_finds_a_planted_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_generator_finds_a_planted_fault(monkeypatch):
     plant_a_fault(monkeypatch)
     with pytest.raises(AssertionError, match="run ends with 0"):  # noqa: PT012
         for draw in range(RANDOM_HISTORIES):
             HISTORIES.play_random(random_for("planted", draw))
 
 
-def test_the_generator_shrinks_a_history(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_generator_shrinks_a_history(monkeypatch):
     plant_a_fault(monkeypatch)
     history = "replicas=1 named=0: write 0 a; check; write 0 b; set named=1; age; replicas 3"
     with pytest.raises(AssertionError) as raised:
@@ -204,7 +202,7 @@ def test_the_generator_shrinks_a_history(monkeypatch: pytest.MonkeyPatch) -> Non
     assert shortest == "replicas=1 named=0: write 0 a; replicas 3"
 
 
-def test_the_referee_notices_users_without_a_database(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_referee_notices_users_without_a_database(monkeypatch):
     monkeypatch.setattr(plan, "enable_peruser", lambda _: Stage())
     with pytest.raises(AssertionError, match="couch_peruser stays off"):
         HISTORIES.play(FOUND["a late node and a new user"])

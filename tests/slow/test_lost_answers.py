@@ -8,8 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Wire
 from tests.support.checks.guard import DRAWS
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, finish_setup, put
@@ -21,32 +20,32 @@ MOST_CASES = 10 * DRAWS
 """The highest number of answers of one command that are lost. A move needs a thousand requests."""
 
 
-def scaled_up(make_sandbox: Make) -> Sandbox:
+def scaled_up(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.scale(4)
     return sandbox
 
 
-def lost_volume(make_sandbox: Make) -> Sandbox:
+def lost_volume(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.lose_volume("couchdb-1")
     return sandbox
 
 
-def restarted(make_sandbox: Make) -> Sandbox:
+def restarted(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.restart("couchdb-1")
     return sandbox
 
 
-def renamed(make_sandbox: Make) -> Sandbox:
+def renamed(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.rename(namespace="restored")
     sandbox.network.skip(60)
     return sandbox
 
 
-def one_finished_alone(make_sandbox: Make) -> Sandbox:
+def one_finished_alone(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     sandbox.scale(3)
     finish_setup(sandbox, "couchdb-2")
@@ -54,18 +53,18 @@ def one_finished_alone(make_sandbox: Make) -> Sandbox:
     return sandbox
 
 
-def joined(make_sandbox: Make) -> Sandbox:
+def joined(make_sandbox):
     return form_cluster(scaled_up(make_sandbox))
 
 
-def drained(make_sandbox: Make) -> Sandbox:
+def drained(make_sandbox):
     sandbox = joined(make_sandbox)
     assert run(sandbox, "drain", "--replicas=3").code == 0
     sandbox.network.skip(60)
     return sandbox
 
 
-def clone(make_sandbox: Make) -> Sandbox:
+def clone(make_sandbox):
     """It has met its original."""
     twin = with_settled_orders(make_sandbox).clone_into("stage")
     twin.network.skip(60)
@@ -107,7 +106,7 @@ CASES: list[tuple[Callable[[Make], Sandbox], str, str | None]] = [
 ]
 
 
-def name_of(case: object) -> str:
+def name_of(case):
     return getattr(case, "__name__", str(case)).replace("<lambda>", "new")
 
 
@@ -120,7 +119,7 @@ def test_each_answer_is_lost_once(
         words.append("--timeout=60s")
     expected, requests, lost = None, 0, 0
 
-    def lose(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def lose(_pod, request, proceed):
         nonlocal requests
         requests += 1
         if requests == lost:

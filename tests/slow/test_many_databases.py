@@ -13,8 +13,7 @@ import requests
 
 from tests.support.checks.guard import DRAWS, random_for
 from tests.support.running.runs import form_cluster, start
-from tests.support.setups.nodes import Make, ask, put, send_request
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, put, send_request
 from tests.support.waiting import wait_until
 
 DATABASES = 200 * DRAWS
@@ -24,7 +23,7 @@ SECONDS = 1500 * DRAWS
 """The limit for one command. A move takes longer with each database."""
 
 
-def create_empty(sandbox: Sandbox, databases: int) -> None:
+def create_empty(sandbox, databases):
     """Creates many databases by their shard maps. This takes a fourth of the time."""
     ask(sandbox, sandbox.pods[0], "/first?q=2", "PUT")
     path = "/_node/_local/_dbs"
@@ -39,7 +38,7 @@ def create_empty(sandbox: Sandbox, databases: int) -> None:
             wait_until(partial(_has_files, sandbox, count), 300)
 
 
-def _has_files(sandbox: Sandbox, count: int) -> bool:
+def _has_files(sandbox, count):
     files = [ask(sandbox, pod, "/_node/_local/_all_dbs") for pod in sandbox.pods]
     return sum(map(len, files)) >= count
 
@@ -47,11 +46,11 @@ def _has_files(sandbox: Sandbox, count: int) -> bool:
 class Readers:
     """Clients that read from random databases. ``answers`` counts the statuses."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox):
         self.sandbox, self.answers, self.over = sandbox, Counter[int](), threading.Event()
         self.threads = [threading.Thread(target=self.read, args=[number]) for number in range(3)]
 
-    def read(self, number: int) -> None:
+    def read(self, number):
         chance = random_for("reader", number)
         while not self.over.wait(0.02):
             path = f"/many{chance.randrange(DATABASES - 1)}/document"
@@ -61,12 +60,12 @@ class Readers:
             except requests.RequestException:
                 self.answers[0] += 1  # its pod is starting
 
-    def __enter__(self) -> "Readers":
+    def __enter__(self):
         for thread in self.threads:
             thread.start()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, *_):
         self.over.set()
         for thread in self.threads:
             thread.join()
@@ -74,7 +73,7 @@ class Readers:
 
 @pytest.mark.moves
 @pytest.mark.timeout(2 * SECONDS)
-def test_clients_can_read_meanwhile(real_sandbox: Make) -> None:
+def test_clients_can_read_meanwhile(real_sandbox):
     ini = {"couchdb": {"max_dbs_open": str(OPEN)}}
     sandbox = form_cluster(real_sandbox(3, ini=ini))
     create_empty(sandbox, DATABASES)

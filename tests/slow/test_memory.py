@@ -8,7 +8,6 @@ import sys
 import pytest
 
 from tests.support.running.many_checkpoints import (
-    Checkpoint,
     measure_with_checkpoints,
     of_couchdb,
     of_pouchdb,
@@ -18,7 +17,7 @@ from tests.support.running.many_databases import Work, cluster_for, measure
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 
 
-def peak_memory(work: Work, databases: int) -> float:
+def peak_memory(work, databases):
     """Returns the peak memory of a command in KiB. A move is only planned: it takes too long."""
     is_planned = work is Work.DRAIN
     words = [*work.words, "--dry-run"] if is_planned else work.words
@@ -36,7 +35,7 @@ def peak_memory(work: Work, databases: int) -> float:
         (Work.DRAIN, 0, 1200, 6.0),
     ],
 )
-def test_kibibytes_for_each_further_database(work: Work, few: int, many: int, limit: float) -> None:
+def test_kibibytes_for_each_further_database(work, few, many, limit):
     growth = (peak_memory(work, many) - peak_memory(work, few)) / (many - few)
     assert growth <= limit
 
@@ -45,7 +44,5 @@ def test_kibibytes_for_each_further_database(work: Work, few: int, many: int, li
     ("checkpoint", "devices"),
     [pytest.param(of_pouchdb, 8000, id="PouchDB"), pytest.param(of_couchdb, 400, id="CouchDB")],
 )
-def test_a_refill_with_many_checkpoints_fits_into_its_pod(
-    checkpoint: Checkpoint, devices: int
-) -> None:
+def test_a_refill_with_many_checkpoints_fits_into_its_pod(checkpoint, devices):
     assert measure_with_checkpoints(Work.POD, checkpoint, devices).memory < 128

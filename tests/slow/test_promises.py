@@ -17,17 +17,16 @@ from couchdiscover.commands.run.repair import plan as repairs
 from couchdiscover.diagnose import problems
 from couchdiscover.engine.verdicts import Stage
 from couchdiscover.observe.copies.file_settings import SettingsDiff
-from couchdiscover_sandbox.http import Request
 from tests.support.checks.guard import DRAWS
 from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, create_documents, intercept, pretend_uptime, put
+from tests.support.setups.nodes import ask, create_documents, intercept, pretend_uptime, put
 from tests.support.setups.sandbox import Sandbox
 
 POD = "couchdb-2"
 
 
-def with_data(sandbox: Sandbox) -> Sandbox:
+def with_data(sandbox):
     form_cluster(sandbox)
     for number in range(5):
         put(sandbox, "couchdb-0", f"/db{number}?q=1")
@@ -42,22 +41,22 @@ def with_data(sandbox: Sandbox) -> Sandbox:
 # --- events: each returns the pod that starts afterwards ---
 
 
-def add_pod(sandbox: Sandbox) -> str:
+def add_pod(sandbox):
     sandbox.scale(4)
     return "couchdb-3"
 
 
-def restart(sandbox: Sandbox) -> str:
+def restart(sandbox):
     sandbox.restart(POD)
     return POD
 
 
-def lose_volume(sandbox: Sandbox) -> str:
+def lose_volume(sandbox):
     sandbox.lose_volume(POD)
     return POD
 
 
-def miss_writes(sandbox: Sandbox) -> str:
+def miss_writes(sandbox):
     sandbox.stop(POD)
     for number in range(12):
         put(sandbox, "couchdb-0", f"/orders/late{number}", {})
@@ -65,7 +64,7 @@ def miss_writes(sandbox: Sandbox) -> str:
     return POD
 
 
-def miss_deletions(sandbox: Sandbox) -> str:
+def miss_deletions(sandbox):
     sandbox.stop(POD)
     for number in range(5):
         ask(sandbox, "couchdb-0", f"/db{number}", "DELETE")
@@ -88,13 +87,8 @@ Event = Callable[[Sandbox], str]
     ],
 )
 def test_the_check_objects_without_a_stage(
-    make_sandbox: Make,
-    monkeypatch: pytest.MonkeyPatch,
-    stage: str,
-    event: Event,
-    objection: str,
-    is_in_pod: bool,
-) -> None:
+    make_sandbox, monkeypatch, stage, event, objection, is_in_pod
+):
     """The table of problems is emptied too, because the check accepts a reported problem."""
     sandbox = with_data(make_sandbox(3))
     pod = event(sandbox)
@@ -108,9 +102,7 @@ def test_the_check_objects_without_a_stage(
         run(sandbox, pod=pod if is_in_pod else None)
 
 
-def test_the_check_objects_if_a_new_volume_lacks_local_documents(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_check_objects_if_a_new_volume_lacks_local_documents(make_sandbox, monkeypatch):
     sandbox = with_data(make_sandbox(3))
     sandbox.network.replication.batch = 500
     monkeypatch.setattr(SettingsDiff, "is_empty", True)
@@ -118,9 +110,7 @@ def test_the_check_objects_if_a_new_volume_lacks_local_documents(
         run(sandbox, pod=lose_volume(sandbox))
 
 
-def test_the_check_objects_if_a_node_has_not_joined(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_check_objects_if_a_node_has_not_joined(make_sandbox, monkeypatch):
     sandbox = with_data(make_sandbox(3))
     for stage in ("add_nodes", "wait_for_connections", "wait_for_system_databases"):
         monkeypatch.setattr(plan, stage, lambda *_: Stage())
@@ -131,7 +121,7 @@ def test_the_check_objects_if_a_node_has_not_joined(
 # --- clients keep working ---
 
 
-def act(sandbox: Sandbox, action: str, number: int) -> None:
+def act(sandbox, action, number):
     requests: dict[str, Sequence[str]] = {
         "create": [f"/new{number}?q=1", f"/new{number}/first", f"/new{number}/_local/first"],
         "write": [f"/orders/new{number}"],
@@ -149,9 +139,7 @@ def act(sandbox: Sandbox, action: str, number: int) -> None:
     st.sets(st.sampled_from(["create", "write", "new local", "same local"]), min_size=1),
     st.sampled_from([7, 19, 43]),
 )
-def test_commands_end_while_clients_keep_working(
-    command: str, event: Event, actions: set[str], every: int
-) -> None:
+def test_commands_end_while_clients_keep_working(command, event, actions, every):
     """The clients act before every so many requests, so also within each observation."""
     sandbox = Sandbox(3, pace=0.1, password=PASSWORD)
     sandbox.network.simulate_from_start()
@@ -166,7 +154,7 @@ def test_commands_end_while_clients_keep_working(
 
         created_at = -1.0
 
-        def work(_pod: str, _request: Request) -> None:
+        def work(_pod, _request):
             nonlocal created_at
             number = next(requests)
             assert number < 20_000, "the command does not end"

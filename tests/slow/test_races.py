@@ -12,7 +12,6 @@ from tests.support.running.scheduler import Scheduler
 from tests.support.setups.nodes import (
     DEAD,
     DOCUMENTS,
-    Make,
     ask,
     count_documents,
     create_documents,
@@ -22,7 +21,7 @@ from tests.support.setups.nodes import (
 
 
 @pytest.mark.parametrize("draw", range(4 * DRAWS))
-def test_two_clusters_are_not_joined(make_sandbox: Make, draw: int) -> None:
+def test_two_clusters_are_not_joined(make_sandbox, draw):
     """Also not if nodes list a dead member, or only one node lists the other."""
     chance = random_for("clusters", draw)
     sandbox = make_sandbox(chance.choice([2, 3]))
@@ -47,9 +46,7 @@ def test_two_clusters_are_not_joined(make_sandbox: Make, draw: int) -> None:
 
 
 @pytest.mark.parametrize("draw", range(2 * DRAWS))
-def test_two_simultaneous_commands_that_move_data_both_succeed(
-    make_sandbox: Make, draw: int
-) -> None:
+def test_two_simultaneous_commands_that_move_data_both_succeed(make_sandbox, draw):
     """One waits for the other, which can take three minutes, and neither does harm."""
     chance = random_for("movers", draw)
     sandbox = form_cluster(make_sandbox(3))

@@ -5,7 +5,6 @@ The tests cover simultaneous runs, killed commands, disconnected pods, restores 
 
 import signal
 import time
-from pathlib import Path
 
 import pytest
 
@@ -15,24 +14,22 @@ from tests.support.running.processes import REAL_PASSWORD
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.running.scheduler import run_together
 from tests.support.setups.nodes import (
-    Make,
     ask,
     assert_ready,
     create_documents,
     has_equal_copies,
     send_request,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 
-def run_to_success(sandbox: Sandbox, pod: str | None = None) -> None:
+def run_to_success(sandbox, pod=None):
     ended = run(sandbox, pod=pod)
     ended.expect(0)
 
 
 @pytest.mark.in_ci
-def test_simultaneous_runs_all_succeed_and_finish_through_one_node(real_sandbox: Make) -> None:
+def test_simultaneous_runs_all_succeed_and_finish_through_one_node(real_sandbox):
     """The command runs in each of the three pods and in two Jobs at the same time."""
     sandbox = real_sandbox(3)
     results = run_together(sandbox, [*sandbox.pods, None, None])
@@ -44,7 +41,7 @@ def test_simultaneous_runs_all_succeed_and_finish_through_one_node(real_sandbox:
 
 
 @pytest.mark.in_ci
-def test_a_disconnected_pod_does_not_become_ready(real_sandbox: Make, tmp_path: Path) -> None:
+def test_a_disconnected_pod_does_not_become_ready(real_sandbox, tmp_path):
     """A restarted node cannot resolve the other nodes' names yet. Until it is connected, it reads
     only its own copies, which lack the latest documents."""
     sandbox = form_cluster(real_sandbox(3))
@@ -61,7 +58,7 @@ def test_a_disconnected_pod_does_not_become_ready(real_sandbox: Make, tmp_path: 
     for name in late:
         assert send_request(sandbox, "couchdb-0", f"/orders/{name}", "PUT", {}).ok
 
-    def read() -> set[int]:
+    def read():
         answers = (send_request(sandbox, "couchdb-1", f"/orders/{name}") for name in late)
         return {answer.status_code for answer in answers}
 
@@ -84,7 +81,7 @@ def test_a_disconnected_pod_does_not_become_ready(real_sandbox: Make, tmp_path: 
     assert read() == {200}
 
 
-def test_a_killed_run_is_completed_by_the_next_run(real_sandbox: Make) -> None:
+def test_a_killed_run_is_completed_by_the_next_run(real_sandbox):
     for seconds in (0.1, 0.3, 0.6, 1.0):
         sandbox = real_sandbox(3)
         running = start(sandbox)
@@ -97,9 +94,7 @@ def test_a_killed_run_is_completed_by_the_next_run(real_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("killed", [False, True])
-def test_volumes_in_another_namespace_are_adopted_without_partial_reads(
-    real_sandbox: Make, killed: bool
-) -> None:
+def test_volumes_in_another_namespace_are_adopted_without_partial_reads(real_sandbox, killed):
     """Reads during the adoption fail or return all documents."""
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -121,7 +116,7 @@ def test_volumes_in_another_namespace_are_adopted_without_partial_reads(
 
 
 @pytest.mark.real
-def test_documents_stay_readable_during_an_upgrade_pod_by_pod(make_sandbox: Make) -> None:
+def test_documents_stay_readable_during_an_upgrade_pod_by_pod(make_sandbox):
     """If COUCHDB_HOME names two releases, upgrades from the older to the newer."""
     if len(homes := chosen_homes()) < 2:
         pytest.skip("COUCHDB_HOME does not name two releases")

@@ -5,22 +5,19 @@ The servers in this test echo everything that they receive.
 
 import base64
 import json
-from collections.abc import Iterator
 from urllib.parse import quote, quote_plus
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response
-from couchdiscover_sandbox.testbed import API, Proceed
-from tests.support.checks.guard import Answer, Guard
+from couchdiscover_sandbox.http import Response
+from couchdiscover_sandbox.testbed import API
+from tests.support.checks.guard import Guard
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make
-from tests.support.setups.sandbox import Sandbox
 
 TOKEN = "marked.api-token_of/the+proof"
 
 
-def encoded_secrets(sandbox: Sandbox) -> Iterator[str]:
+def encoded_secrets(sandbox):
     """Yields all secrets, in each encoding that requests use."""
     deployment = sandbox.deployment
     credentials = f"{deployment.user}:{deployment.password}"
@@ -40,14 +37,14 @@ def encoded_secrets(sandbox: Sandbox) -> Iterator[str]:
 @pytest.mark.parametrize("failing", ["reads", "writes"])
 @pytest.mark.parametrize("filler", [0, 190])
 def test_no_secret_is_printed_when_a_server_echoes_the_request(
-    make_sandbox: Make, failing: str, status: int, log_format: str, filler: int
-) -> None:
+    make_sandbox, failing, status, log_format, filler
+):
     """Long error texts are truncated, which must not leave a part of a secret visible."""
     sandbox = make_sandbox(3, token=TOKEN)
     form_cluster(sandbox)
     sandbox.restart("couchdb-1")
 
-    def repeat(pod: str, request: Request, proceed: Proceed) -> Answer:
+    def repeat(pod, request, proceed):
         if request.is_write is (failing == "reads"):
             return proceed()
         headers = " ".join(f"{name}: {value}" for name, value in request.headers.items())

@@ -18,16 +18,16 @@ RANDOM_HISTORIES = 30
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 
-def returns(owner: object, name: str, answer: object) -> Plant:
+def returns(owner, name, answer):
     return lambda patch: patch.setattr(owner, name, lambda *_, **__: answer)
 
 
-def forget_deleted_pvcs(patch: pytest.MonkeyPatch) -> None:
+def forget_deleted_pvcs(patch):
     for module in (plan, apply):
         returns(module, "endangered_pvcs", [])(patch)
 
 
-def take_no_turns(patch: pytest.MonkeyPatch) -> None:
+def take_no_turns(patch):
     returns(apply._Writer, "_require_turn", None)(patch)
     returns(apply._Writer, "_write_tasks", "")(patch)
 
@@ -66,7 +66,7 @@ NEEDED_RULES: dict[str, tuple[str, Plant, Fault]] = {
 
 @pytest.mark.parametrize("rule", NEEDED_RULES)
 @pytest.mark.in_ci
-def test_a_history_fails_without_its_rule(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_history_fails_without_its_rule(rule, monkeypatch):
     history, plant, fault = NEEDED_RULES[rule]
     VOLUMES.play(history)
     *start, last = history.replace(":", ":;").split(";")
@@ -77,5 +77,5 @@ def test_a_history_fails_without_its_rule(rule: str, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
-def test_a_random_history_destroys_and_hides_nothing(draw: int) -> None:
+def test_a_random_history_destroys_and_hides_nothing(draw):
     VOLUMES.play_and_shrink(random_for("volumes", draw))

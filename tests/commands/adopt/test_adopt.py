@@ -5,22 +5,17 @@ tests guard against an adoption that loses documents, brings back deleted or pur
 a restored backup with the original cluster while that is still running.
 """
 
-from collections.abc import Sequence
-from typing import Any
-
 import pytest
 
 from couchdiscover.commands.adopt import verification
 from couchdiscover.observe.copies.search import SAMPLE
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.couchdb.volume import File
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Wire
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.running.scheduler import Scheduler
 from tests.support.setups.nodes import (
     QUICK,
-    Make,
     ask,
     create_database_on,
     has_equal_copies,
@@ -28,7 +23,6 @@ from tests.support.setups.nodes import (
     send_request,
     stop_pods,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import start_on_volumes
 from tests.support.waiting import wait_until
 
@@ -39,9 +33,7 @@ DATABASES = {"three": 3, "two": 2, "one": 1}
 DOCUMENTS = 12
 
 
-def make_cluster(
-    make: Make, nodes: int, databases: Sequence[str] = (*DATABASES,), **options: Any
-) -> Sandbox:
+def make_cluster(make, nodes, databases=(*DATABASES,), **options):
     """Returns a cluster in namespace ``prod`` with documents in all copies of these databases."""
     sandbox = form_cluster(make(nodes, namespace="prod", **options))
     for name in databases:
@@ -52,14 +44,14 @@ def make_cluster(
     return sandbox
 
 
-def assert_readable(sandbox: Sandbox, databases: Sequence[str] = (*DATABASES,)) -> None:
+def assert_readable(sandbox, databases=(*DATABASES,)):
     """Asserts that every node can read every document."""
     for pod in sandbox.pods:
         for name in databases:
             assert ask(sandbox, pod, f"/{name}")["doc_count"] == DOCUMENTS, (pod, name)
 
 
-def assert_adopted(sandbox: Sandbox, *databases: str) -> None:
+def assert_adopted(sandbox, *databases):
     """Asserts that ``adopt`` succeeds, and that ``run`` and ``check`` succeed afterwards."""
     planned = run(sandbox, "adopt", "--dry-run")
     assert planned.written == set(), planned.err
@@ -84,7 +76,7 @@ RESTORED: dict[str, tuple[list[int | None], dict[str, str]]] = {
 
 
 @pytest.mark.parametrize("case", RESTORED)
-def test_restored_volumes_are_adopted(make_sandbox: Make, case: str) -> None:
+def test_restored_volumes_are_adopted(make_sandbox, case):
     order, options = RESTORED[case]
     sandbox = make_cluster(make_sandbox, 3)
     volumes = [sandbox.volume(pod) for pod in sandbox.pods]
@@ -92,7 +84,7 @@ def test_restored_volumes_are_adopted(make_sandbox: Make, case: str) -> None:
     assert_adopted(start_on_volumes(make_sandbox, volumes, order, **options))
 
 
-def test_one_node_is_asked_for_each_former_member(make_sandbox: Make) -> None:
+def test_one_node_is_asked_for_each_former_member(make_sandbox):
     """If a NetworkPolicy blocks the old nodes, each request about one of them takes 7 s."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     planned = run(
@@ -105,7 +97,7 @@ def test_one_node_is_asked_for_each_former_member(make_sandbox: Make) -> None:
     assert len(requests) == len(pods) == len(paths) == 3
 
 
-def test_nodes_that_were_named_by_their_addresses(make_sandbox: Make) -> None:
+def test_nodes_that_were_named_by_their_addresses(make_sandbox):
     names = {f"couchdb-{n}": {"name": f"couchdb@10.0.0.{n}"} for n in range(3)}
     sandbox = make_cluster(make_sandbox, 3, pod_options=names)
     assert_adopted(
@@ -115,7 +107,7 @@ def test_nodes_that_were_named_by_their_addresses(make_sandbox: Make) -> None:
     )
 
 
-def test_members_keep_their_documents(make_sandbox: Make) -> None:
+def test_members_keep_their_documents(make_sandbox):
     """Their zones, and all other keys in their documents."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     for pod in sandbox.pods:
@@ -133,12 +125,12 @@ def test_members_keep_their_documents(make_sandbox: Make) -> None:
     assert all(document["decom"] for document in documents)
 
 
-def test_one_docker_node_becomes_one_of_three(make_sandbox: Make) -> None:
+def test_one_docker_node_becomes_one_of_three(make_sandbox):
     sandbox = make_cluster(make_sandbox, 1)
     assert_adopted(start_on_volumes(make_sandbox, [sandbox.volume("couchdb-0")], [0, None, None]))
 
 
-def test_two_of_three_volumes_are_adopted_with_a_warning(make_sandbox: Make) -> None:
+def test_two_of_three_volumes_are_adopted_with_a_warning(make_sandbox):
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     copy = start_on_volumes(
         make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods[:2]], [0, 1, None]
@@ -148,7 +140,7 @@ def test_two_of_three_volumes_are_adopted_with_a_warning(make_sandbox: Make) -> 
     assert_adopted(copy, "three")
 
 
-def test_adopting_snapshots_of_different_ages_keeps_the_newer_changes(make_sandbox: Make) -> None:
+def test_adopting_snapshots_of_different_ages_keeps_the_newer_changes(make_sandbox):
     """Deleted and purged documents stay deleted, and new documents are on all nodes."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     older = sandbox.volume("couchdb-0")
@@ -167,7 +159,7 @@ def test_adopting_snapshots_of_different_ages_keeps_the_newer_changes(make_sandb
         assert found == [404, 404, 200], pod
 
 
-def test_a_rollout_does_not_keep_copies_unequal(newest_or_real: Make) -> None:
+def test_a_rollout_does_not_keep_copies_unequal(newest_or_real):
     """``adopt`` completes the shard copies during a rollout.
 
     The settings must wait for the end of the rollout, but its pods need the documents first.
@@ -187,7 +179,7 @@ def test_a_rollout_does_not_keep_copies_unequal(newest_or_real: Make) -> None:
     run(restored, "check").expect(0)
 
 
-def test_reads_during_the_adoption_fail_or_return_all_documents(make_sandbox: Make) -> None:
+def test_reads_during_the_adoption_fail_or_return_all_documents(make_sandbox):
     """Reads fail until the database is adopted. No read returns only some of the documents."""
     sandbox = make_cluster(make_sandbox, 3)
     sandbox.rename(namespace="restored")
@@ -204,7 +196,7 @@ def test_reads_during_the_adoption_fail_or_return_all_documents(make_sandbox: Ma
     assert_readable(sandbox)
 
 
-def test_a_network_policy_removed_after_the_adoption(make_sandbox: Make) -> None:
+def test_a_network_policy_removed_after_the_adoption(make_sandbox):
     """A restored backup next to the running original. The two clusters stay separate."""
     sandbox = make_cluster(make_sandbox, 3)
     copy = sandbox.clone_into("stage", separate=True)
@@ -221,9 +213,7 @@ def test_a_network_policy_removed_after_the_adoption(make_sandbox: Make) -> None
             assert set(names) == {node.name for node in cluster.nodes.values()}
 
 
-def test_an_original_that_does_not_answer_at_first(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_original_that_does_not_answer_at_first(make_sandbox, monkeypatch):
     """The original runs, but is not connected to the copy yet. A missing answer does not mean that
     the original is gone."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
@@ -232,7 +222,7 @@ def test_an_original_that_does_not_answer_at_first(
     sandbox.reconnect(copy)
     lost = 0
 
-    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(_pod, request, proceed):
         nonlocal lost
         if ".prod." in request.path and lost < 12:
             lost += 1
@@ -246,7 +236,7 @@ def test_an_original_that_does_not_answer_at_first(
 
 
 @pytest.mark.parametrize("method", ["DELETE", "PUT"])
-def test_an_unreadable_database_that_users_deleted(make_sandbox: Make, method: str) -> None:
+def test_an_unreadable_database_that_users_deleted(make_sandbox, method):
     """A deleted database stays deleted, but its files remain. If it was recreated, joining this
     node would hide the documents."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
@@ -266,9 +256,7 @@ def test_an_unreadable_database_that_users_deleted(make_sandbox: Make, method: s
     assert_readable(sandbox, ["three"])
 
 
-def test_a_database_that_was_deleted_while_a_node_was_away(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_database_that_was_deleted_while_a_node_was_away(make_sandbox, monkeypatch):
     """It stays deleted, although ``adopt`` writes through the last node to learn of that."""
     sandbox = make_cluster(make_sandbox, 3)
     sandbox.stop("couchdb-0")
@@ -279,11 +267,11 @@ def test_a_database_that_was_deleted_while_a_node_was_away(
     )
     writer, merge, learns = sandbox.node("couchdb-0"), File.merge, False
 
-    def merge_late(file: File, document: Document) -> bool:
+    def merge_late(file, document):
         is_late = file is writer.dbs and document.id == "three" and not learns
         return not is_late and merge(file, document)
 
-    def learn() -> None:
+    def learn():
         nonlocal learns
         learns = True
         sandbox.network.exchange([(writer, sandbox.node("couchdb-1"))])
@@ -297,7 +285,7 @@ def test_a_database_that_was_deleted_while_a_node_was_away(
     assert_readable(sandbox, ["one", "two"])
 
 
-def test_swapped_volumes_of_a_cluster_that_had_lost_one(make_sandbox: Make) -> None:
+def test_swapped_volumes_of_a_cluster_that_had_lost_one(make_sandbox):
     """All databases are readable, and copies without documents stay in the shard maps."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     names = [create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})]
@@ -319,7 +307,7 @@ def test_swapped_volumes_of_a_cluster_that_had_lost_one(make_sandbox: Make) -> N
         assert [len(owners) for owners in shard_map["by_range"].values()] == [3, 3]
 
 
-def test_one_volume_has_a_conflict_in_a_shard_map(make_sandbox: Make) -> None:
+def test_one_volume_has_a_conflict_in_a_shard_map(make_sandbox):
     """``adopt`` makes the other databases readable, and names this one."""
     sandbox = make_cluster(make_sandbox, 3, ["three", "two"])
     conflict = Document.of("three", "1-0", {"by_range": {}, "by_node": {}})
@@ -335,38 +323,36 @@ def test_one_volume_has_a_conflict_in_a_shard_map(make_sandbox: Make) -> None:
 # --- situations in which adopt writes nothing ---------------------------------------------------
 
 
-def unavailable_pod(make: Make, sandbox: Sandbox) -> Sandbox:
+def unavailable_pod(make, sandbox):
     copy = start_on_volumes(make, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1])
     copy.stop("couchdb-1")
     return copy
 
 
-def two_clusters(make: Make, sandbox: Sandbox) -> Sandbox:
+def two_clusters(make, sandbox):
     other = make_cluster(make, 1, ["one"])
     return start_on_volumes(make, [sandbox.volume("couchdb-0"), other.volume("couchdb-0")], [0, 1])
 
 
-def old_name_in_seedlist(make: Make, sandbox: Sandbox) -> Sandbox:
+def old_name_in_seedlist(make, sandbox):
     seeds = {"cluster": {"seedlist": sandbox.nodes["couchdb-0"].name}}
     return start_on_volumes(make, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1], ini=seeds)
 
 
-def one_volume_for_two_pods(make: Make, sandbox: Sandbox) -> Sandbox:
+def one_volume_for_two_pods(make, sandbox):
     return start_on_volumes(make, [sandbox.volume("couchdb-0")], [0, 0])
 
 
 @pytest.mark.parametrize(
     "situation", [unavailable_pod, two_clusters, old_name_in_seedlist, one_volume_for_two_pods]
 )
-def test_a_blocked_adoption_exits_with_6_and_writes_nothing(
-    make_sandbox: Make, situation: Any
-) -> None:
+def test_a_blocked_adoption_exits_with_6_and_writes_nothing(make_sandbox, situation):
     sandbox = situation(make_sandbox, make_cluster(make_sandbox, 2, ["three"]))
     ended = run(sandbox, "adopt", *QUICK)
     ended.expect(6, written=set())
 
 
-def test_a_volume_named_by_the_user(make_sandbox: Make) -> None:
+def test_a_volume_named_by_the_user(make_sandbox):
     """A second run with the same options succeeds, too."""
     sandbox = make_cluster(make_sandbox, 1, ["three"])
     option = f"--former-name={sandbox.nodes['couchdb-0'].name}=couchdb-1"
@@ -378,9 +364,7 @@ def test_a_volume_named_by_the_user(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("words", ["nonsense", "couchdb@nobody.example=couchdb-0", "{}=couchdb-9"])
-def test_an_invalid_former_name_exits_with_2_and_writes_nothing(
-    make_sandbox: Make, words: str
-) -> None:
+def test_an_invalid_former_name_exits_with_2_and_writes_nothing(make_sandbox, words):
     sandbox = make_cluster(make_sandbox, 2, ["three"])
     former = sandbox.nodes["couchdb-0"].name
     sandbox.rename(namespace="restored")
@@ -388,7 +372,7 @@ def test_an_invalid_former_name_exits_with_2_and_writes_nothing(
     ended.expect(2, written=set())
 
 
-def test_one_older_volume_with_many_databases(make_sandbox: Make) -> None:
+def test_one_older_volume_with_many_databases(make_sandbox):
     """No purged document returns in any database, although ``check`` reads only a sample."""
     sandbox = form_cluster(make_sandbox(3))
     names = [f"db{number}" for number in range(SAMPLE)]
@@ -414,7 +398,7 @@ def test_one_older_volume_with_many_databases(make_sandbox: Make) -> None:
 BEHIND = [f"db{number}" for number in range(8)]
 
 
-def start_with_an_older_volume(make: Make) -> Sandbox:
+def start_with_an_older_volume(make):
     """Restores volumes. The first volume lacks one document of each database in ``BEHIND``."""
     sandbox = form_cluster(make(3, namespace="prod"))
     for name in BEHIND:
@@ -429,9 +413,7 @@ def start_with_an_older_volume(make: Make) -> Sandbox:
     return start_on_volumes(make, volumes, [0, 1, 2])
 
 
-def test_more_unequal_copies_than_fit_in_memory(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_more_unequal_copies_than_fit_in_memory(make_sandbox, monkeypatch):
     """All databases are readable at once. Their copies are verified in batches."""
     monkeypatch.setattr(verification, "ADOPTED_AT_ONCE", 2)
     sandbox = start_with_an_older_volume(make_sandbox)
@@ -448,7 +430,7 @@ def test_more_unequal_copies_than_fit_in_memory(
     assert all(has_equal_copies(sandbox, name) for name in BEHIND)
 
 
-def test_verified_copies_count_no_more_after_a_restart(make_sandbox: Make) -> None:
+def test_verified_copies_count_no_more_after_a_restart(make_sandbox):
     """A node that restarts could miss a write, so ``adopt`` must verify its copies again.
 
     That holds although the run has already discarded the details of those copies.
@@ -456,7 +438,7 @@ def test_verified_copies_count_no_more_after_a_restart(make_sandbox: Make) -> No
     sandbox = make_cluster(make_sandbox, 3, ["three"])
     sandbox = start_on_volumes(make_sandbox, [*map(sandbox.volume, sandbox.pods)], [0, 1, 2])
 
-    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(pod, request, proceed):
         answer = proceed()
         if request.path.endswith("/_dbs/_bulk_docs"):
             sandbox.intercept = None
@@ -471,7 +453,7 @@ def test_verified_copies_count_no_more_after_a_restart(make_sandbox: Make) -> No
     assert "couchdb-2 to have complete shard copies" in ended.last_line
 
 
-def test_shard_maps_are_copied_if_replication_is_stuck(make_sandbox: Make) -> None:
+def test_shard_maps_are_copied_if_replication_is_stuck(make_sandbox):
     """CouchDB 3.3.1 can leave a node without them for minutes."""
     original = make_cluster(make_sandbox, 2)
     volumes = [original.volume(pod) for pod in original.pods]

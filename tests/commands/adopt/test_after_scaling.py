@@ -31,12 +31,12 @@ HISTORIES = {
 
 @pytest.mark.parametrize("case", HISTORIES)
 @pytest.mark.in_ci
-def test_one_cluster_is_not_called_two(case: str) -> None:
+def test_one_cluster_is_not_called_two(case):
     SCALING.play(HISTORIES[case])
 
 
 @pytest.mark.parametrize("ending", ["settle 4", "rebalance; settle 3", "lose 3; wait; settle 4"])
-def test_a_move_ends_after_the_adoption(ending: str) -> None:
+def test_a_move_ends_after_the_adoption(ending):
     with SCALING.after(f"{MOVING}; add a") as actions:
         assert "moves_unfinished" in actions.commands.job("check").problems
         for action in ending.split("; "):
@@ -44,7 +44,7 @@ def test_a_move_ends_after_the_adoption(ending: str) -> None:
 
 
 @pytest.mark.parametrize("start", ["apply 4", "kubectl 0; kubectl 4", "kubectl 4; delete 0"])
-def test_a_late_volume_stays_out_until_adopt(start: str) -> None:
+def test_a_late_volume_stays_out_until_adopt(start):
     history = f"replicas=4: create b q=2; upgrade 3; drop b; {ADOPTED}; {start}"
     with SCALING.after(history) as actions:
         assert actions.cluster.unready_pods == ["couchdb-3"]
@@ -53,7 +53,7 @@ def test_a_late_volume_stays_out_until_adopt(start: str) -> None:
             actions.play(action)
 
 
-def test_a_late_volume_stays_out_while_no_member_answers() -> None:
+def test_a_late_volume_stays_out_while_no_member_answers():
     history = f"replicas=4: upgrade 3; {ADOPTED}; pause; evict 0; evict 1; evict 2; kubectl 4"
     with SCALING.after(history) as actions:
         assert "couchdb-3" in actions.cluster.unready_pods
@@ -61,12 +61,12 @@ def test_a_late_volume_stays_out_while_no_member_answers() -> None:
             actions.play(action)
 
 
-def test_a_drained_volume_is_restored_in_place_without_an_initcontainer() -> None:
+def test_a_drained_volume_is_restored_in_place_without_an_initcontainer():
     changes = "create b q=2; upgrade 3; drop b; create a q=2"
     SCALING.play(f"replicas=4 init=0 luck=8: {changes}; restore same all; adopt; settle 3")
 
 
-def test_volumes_that_were_left_out_of_an_adoption_can_follow() -> None:
+def test_volumes_that_were_left_out_of_an_adoption_can_follow():
     changes = "create b q=2; upgrade 4; drop b; create a q=2; create c q=4&n=1"
     with SCALING.after(f"replicas=5: {changes}; restore other then; kubectl 3") as actions:
         assert actions.commands.job("adopt").code != 0
@@ -82,6 +82,6 @@ def test_volumes_that_were_left_out_of_an_adoption_can_follow() -> None:
         pytest.param("replicas=4: restore other fewer", True, id="a member is left out"),
     ],
 )
-def test_only_a_missing_volume_is_called_missing(history: str, is_missing: bool) -> None:
+def test_only_a_missing_volume_is_called_missing(history, is_missing):
     with SCALING.after(f"{history}; adopt") as actions:
         assert ("are missing" in said(actions.last)) is is_missing

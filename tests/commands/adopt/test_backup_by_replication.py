@@ -1,6 +1,5 @@
 """Follows "Back up without snapshots" in docs/how-to/restore.md, on real nodes."""
 
-from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -9,8 +8,7 @@ from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.shell import Shell
 from tests.support.running.runs import form_cluster
-from tests.support.setups.nodes import Make, ask, put, send_request
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, put, send_request
 
 PAGE = "docs/how-to/restore.md"
 COPY = "curl_at()"
@@ -18,14 +16,14 @@ POD, ORDERS = "couchdb-0", "/shop%2Forders"
 SECURITY = {"members": {"roles": ["sales"]}, "admins": {"roles": ["_admin"]}}
 
 
-def url_of(sandbox: Sandbox) -> str:
+def url_of(sandbox):
     login, (host, port) = sandbox.deployment, sandbox.address(POD)
     return f"http://{login.user}:{quote(login.password, safe='')}@{host}:{port}"
 
 
 @pytest.mark.slow
 @pytest.mark.runs(PAGE, COPY)
-def test_documents_users_and_permissions_return(real_sandbox: Make, tmp_path: Path) -> None:
+def test_documents_users_and_permissions_return(real_sandbox, tmp_path):
     original, server, new = (form_cluster(real_sandbox(1)) for _ in range(3))
     put(original, POD, ORDERS)
     put(original, POD, f"{ORDERS}/_security", SECURITY)
@@ -34,7 +32,7 @@ def test_documents_users_and_permissions_return(real_sandbox: Make, tmp_path: Pa
     put(original, POD, "/_users/org.couchdb.user:ann", user)
     put(original, POD, "/_replicator/job", {"source": "http://a/b", "target": "http://a/c"})
 
-    def copy(source: str, target: str) -> list[str]:
+    def copy(source, target):
         variables = {"SERVER": url_of(server), "FROM": source, "TO": target}
         block = f'{block_of(ROOT / PAGE, COPY)}\necho "code $?"'
         return Shell(tmp_path).paste(block, **variables).out.splitlines()

@@ -4,20 +4,17 @@ import pytest
 
 from tests.support.checks.guard import Guard
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, ask
+from tests.support.setups.nodes import ask
 from tests.support.setups.orders import with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 
 
-def ids(sandbox: Sandbox, pod: str) -> set[str]:
+def ids(sandbox, pod):
     return {row["id"] for row in ask(sandbox, pod, "/orders/_all_docs")["rows"]}
 
 
 @pytest.mark.parametrize("pods_run_first", [True, False], ids=["pods first", "adopt first"])
 @pytest.mark.parametrize("change", ["renamed", "shuffled"])
-def test_restored_volumes_are_adopted_and_all_nodes_open(
-    make_sandbox: Make, change: str, pods_run_first: bool
-) -> None:
+def test_restored_volumes_are_adopted_and_all_nodes_open(make_sandbox, change, pods_run_first):
     sandbox = with_settled_orders(make_sandbox)
     documents = ids(sandbox, sandbox.pods[0])
     if change == "renamed":

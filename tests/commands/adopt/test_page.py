@@ -4,8 +4,6 @@ The commands are those of the page. So that real nodes can take part, the sandbo
 and ``couchdiscover volume restore``. ``tests/e2e/test_restore.py`` runs both against Kubernetes.
 """
 
-from typing import Any
-
 import pytest
 import yaml
 
@@ -13,10 +11,8 @@ from couchdiscover_sandbox.testbed import AnyVolume
 from tests.support.manifests.examples import EXAMPLES, ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.shell import Shell
-from tests.support.running.processes import Result
 from tests.support.running.runs import run, start
-from tests.support.setups.nodes import Make, ask
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask
 from tests.support.setups.scaling import assert_data_on, with_data
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
@@ -34,19 +30,19 @@ kubectl() { echo kubectl "$@" >&2; }
 """
 
 
-def manifests_in(name: str) -> list[Any]:
+def manifests_in(name):
     return [*yaml.safe_load_all((EXAMPLES / "restore" / name).read_text())]
 
 
 class Operator:
     """Types the commands of the page."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox):
         self._shell = Shell(EXAMPLES / "restore", prelude=PRELUDE)
         self._sandbox = sandbox
         self._snapshots = dict[str, AnyVolume]()
 
-    def follow(self, *starts: str) -> None:
+    def follow(self, *starts):
         """Runs the blocks that begin with these words."""
         pasted = self._shell.paste("".join(block_of(ROOT / PAGE, words) for words in starts))
         pasted.check()
@@ -58,14 +54,14 @@ class Operator:
             else:
                 self._play_kubernetes(*words)
 
-    def couchdiscover(self, *words: str) -> Result:
+    def couchdiscover(self, *words):
         """Runs a command that must succeed."""
         sandbox = self._sandbox
         ended = start(sandbox, *words).wait(900) if sandbox.is_real else run(sandbox, *words)
         ended.expect(0)
         return ended
 
-    def _play_kubernetes(self, *words: str) -> None:
+    def _play_kubernetes(self, *words):
         sandbox = self._sandbox
         match words:
             case ["create", "-f", "snapshots.yaml"]:
@@ -98,7 +94,7 @@ class Operator:
             case _:
                 pytest.fail(f"This test does not know: {' '.join(words)}")
 
-    def _restore(self, snapshots: list[str]) -> None:
+    def _restore(self, snapshots):
         sandbox = self._sandbox
         sandbox.scale_with_claims(0)
         for pod in filter(sandbox.has_old_volume, (f"couchdb-{number}" for number in range(4))):
@@ -106,7 +102,7 @@ class Operator:
         for number, name in enumerate(snapshots):
             sandbox.restore_claim(f"couchdb-{number}", self._snapshots[name])
 
-    def _run_job(self) -> None:
+    def _run_job(self):
         (job,) = (found for found in manifests_in("couchdiscover.yaml") if found["kind"] == "Job")
         pod = job["spec"]["template"]["spec"]
         for container in (*pod.get("initContainers", ()), *pod["containers"]):
@@ -116,7 +112,7 @@ class Operator:
 @pytest.mark.runs(PAGE, "kubectl create -f", WITHOUT_HELM, "couchdiscover adopt -n")
 @pytest.mark.runs(PAGE, CREATE_NAMESPACE, CREATE_CLONE, WAIT_FOR_JOB)
 @pytest.mark.usefixtures("each_shell")
-def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real: Make) -> None:
+def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real):
     sandbox = with_data(newest_or_real, 3, ini={"chttpd_auth": {"iterations": "10"}})
     operator = Operator(sandbox)
     add_a_pod = "scale", "--replicas=4", "--no-rebalance", "--reuse-claims"

@@ -9,17 +9,14 @@ import re
 import shutil
 import signal
 import time
-from collections.abc import Callable
 from urllib.parse import quote
 
 import pytest
 
 from couchdiscover_sandbox.real import RealNode
-from tests.support.running.processes import Result, Running
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.nodes import (
     DEAD,
-    Make,
     ask,
     count_documents,
     create_database_on,
@@ -28,7 +25,6 @@ from tests.support.setups.nodes import (
     put,
     send_request,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -37,13 +33,13 @@ WRITE = re.compile(r"(?:PUT|POST|DELETE) /(?!_session)\S*: 2\d\d after")
 """A line in the log. It also matches some requests that only read."""
 
 
-def succeed(sandbox: Sandbox, *words: str) -> Result:
+def succeed(sandbox, *words):
     ended = run(sandbox, *words)
     ended.expect(0)
     return ended
 
 
-def kill_after_writes(sandbox: Sandbox, writes: int, *words: str) -> Running:
+def kill_after_writes(sandbox, writes, *words):
     """Starts the command, and kills it after this many writes, unless it has ended before."""
     running = start(sandbox, *words)
     while running.poll() is None and len(WRITE.findall(running.read("err"))) < writes:
@@ -53,7 +49,7 @@ def kill_after_writes(sandbox: Sandbox, writes: int, *words: str) -> Running:
     return running
 
 
-def succeed_after_kills(sandbox: Sandbox, *words: str) -> None:
+def succeed_after_kills(sandbox, *words):
     """Kills the command after its first write, then after its second one, and so on, until a run
     ends by itself."""
     for writes in itertools.count(1):
@@ -63,13 +59,13 @@ def succeed_after_kills(sandbox: Sandbox, *words: str) -> None:
             return
 
 
-def counts(sandbox: Sandbox, database: str) -> list[int]:
+def counts(sandbox, database):
     """Returns the number of documents that each node reads, or the HTTP status of its error."""
     answers = [send_request(sandbox, pod, f"/{database}/_all_docs?limit=0") for pod in sandbox.pods]
     return [answer.json().get("total_rows", answer.status_code) for answer in answers]
 
 
-def edit_map(sandbox: Sandbox, database: str, change: Callable[[list[str]], list[str]]) -> None:
+def edit_map(sandbox, database, change):
     """Changes the nodes of each range in a shard map, and waits until all nodes have it."""
     path = f"/_node/_local/_dbs/{database}"
     document = ask(sandbox, "couchdb-0", path)
@@ -80,26 +76,26 @@ def edit_map(sandbox: Sandbox, database: str, change: Callable[[list[str]], list
     wait_until(lambda: all(ask(sandbox, pod, path)["by_range"] == by_range for pod in sandbox.pods))
 
 
-def node(sandbox: Sandbox, pod: str) -> RealNode:
+def node(sandbox, pod):
     real_node = sandbox.nodes[pod]
     assert isinstance(real_node, RealNode)
     return real_node
 
 
-def split(sandbox: Sandbox, database: str, pod: str) -> str:
+def split(sandbox, database, pod):
     """Starts to split the copy on one node. Returns the job's id."""
     job = {"type": "split", "db": database, "node": sandbox.nodes[pod].name}
     return str(ask(sandbox, "couchdb-0", "/_reshard/jobs", "POST", job)[0]["id"])
 
 
-def wait_for_users(sandbox: Sandbox) -> None:
+def wait_for_users(sandbox):
     """Waits for the design document that CouchDB writes to ``_users`` some seconds after the setup.
     If a pod has stopped by then, its copy stays empty, and ``adopt`` rightly does not use it."""
     wait_until(lambda: send_request(sandbox, "couchdb-0", "/_users/_design/_auth").ok)
     wait_until(lambda: has_equal_copies(sandbox, "_users"))
 
 
-def lose_maps(sandbox: Sandbox) -> None:
+def lose_maps(sandbox):
     """Restarts all nodes with nothing but the folder ``shards`` of their volumes."""
     wait_for_users(sandbox)
     for pod in sandbox.pods:
@@ -116,7 +112,7 @@ def lose_maps(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.moves
-def test_a_database_that_one_node_has_split(real_sandbox: Make) -> None:
+def test_a_database_that_one_node_has_split(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     put(sandbox, "couchdb-0", "/big?q=1")
@@ -145,7 +141,7 @@ def test_a_database_that_one_node_has_split(real_sandbox: Make) -> None:
 
 
 @pytest.mark.moves
-def test_a_killed_drain_that_cannot_move_one_database(real_sandbox: Make) -> None:
+def test_a_killed_drain_that_cannot_move_one_database(real_sandbox):
     """Only the drained node has split it. ``drain`` moves the others, and names this one."""
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -166,7 +162,7 @@ def test_a_killed_drain_that_cannot_move_one_database(real_sandbox: Make) -> Non
     assert (counts(sandbox, "big"), counts(sandbox, "orders")) == ([20] * 4, documents[:1] * 4)
 
 
-def test_a_backup_without_shard_maps(real_sandbox: Make) -> None:
+def test_a_backup_without_shard_maps(real_sandbox):
     """One of its databases is partitioned. Then a database is deleted, and its files are
     restored."""
     sandbox = form_cluster(real_sandbox(3))
@@ -203,7 +199,7 @@ def test_a_backup_without_shard_maps(real_sandbox: Make) -> None:
     assert succeed(sandbox, "check").json["warnings"] == []
 
 
-def test_shard_maps_that_were_edited_by_hand(real_sandbox: Make) -> None:
+def test_shard_maps_that_were_edited_by_hand(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     only, other = (sandbox.nodes[pod].name for pod in ("couchdb-1", "couchdb-2"))
     database = create_database_on(sandbox, {only})
@@ -211,7 +207,7 @@ def test_shard_maps_that_were_edited_by_hand(real_sandbox: Make) -> None:
         put(sandbox, "couchdb-0", f"/{database}/d{number}", {})
     time.sleep(10)  # CouchDB replicates to the copies that the map names then
     for wrong in (other, DEAD):  # a copy that was never filled, and a running node that was removed
-        edit_map(sandbox, database, lambda _, wrong=wrong: [wrong])  # type: ignore[misc]
+        edit_map(sandbox, database, lambda _, wrong=wrong: [wrong])
         assert counts(sandbox, database) != [20] * 3
         assert run(sandbox, "check").reason == "files_unmapped"
         succeed_after_kills(sandbox, "adopt")
@@ -232,7 +228,7 @@ def test_shard_maps_that_were_edited_by_hand(real_sandbox: Make) -> None:
 
 
 @pytest.mark.moves
-def test_a_shard_map_that_names_a_dead_node(real_sandbox: Make) -> None:
+def test_a_shard_map_that_names_a_dead_node(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     edit_map(sandbox, "orders", lambda names: [*names, DEAD])
@@ -242,7 +238,7 @@ def test_a_shard_map_that_names_a_dead_node(real_sandbox: Make) -> None:
 
 
 @pytest.mark.in_ci
-def test_files_that_moved_data_left_behind(real_sandbox: Make) -> None:
+def test_files_that_moved_data_left_behind(real_sandbox):
     """Documents purged or deleted after the move do not return, even without shard maps."""
     sandbox = form_cluster(real_sandbox(3))
     old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-1"))
@@ -253,7 +249,7 @@ def test_files_that_moved_data_left_behind(real_sandbox: Make) -> None:
     }
     edit_map(sandbox, database, lambda _: [old, new])
 
-    def are_copies_filled() -> bool:
+    def are_copies_filled():
         by_copy = next(iter(count_documents(sandbox, database).values()))  # it has one range
         return set(by_copy.values()) == {20}
 
@@ -272,7 +268,7 @@ def test_files_that_moved_data_left_behind(real_sandbox: Make) -> None:
     assert counts(sandbox, database) == [16] * 3
 
 
-def test_whole_files_that_a_split_has_left(real_sandbox: Make) -> None:
+def test_whole_files_that_a_split_has_left(real_sandbox):
     """The unsplit files are not reused, even without shard maps, so purges stay in effect."""
     sandbox = form_cluster(real_sandbox(3))
     for pod in sandbox.pods:

@@ -9,7 +9,7 @@ import pytest
 
 from couchdiscover.observe.copies import comparison
 from couchdiscover_sandbox.couchdb.volume import File, Volume, has_hash
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.nodes import (
     DEAD,
@@ -23,7 +23,6 @@ from tests.support.setups.nodes import (
     send_request,
 )
 from tests.support.setups.orders import with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import (
     HIGH,
     LOW,
@@ -44,21 +43,21 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def uneven(make_sandbox: Make) -> Sandbox:
+def uneven(make_sandbox):
     return split_on_one_node(make_sandbox)
 
 
 # --- split shards ---
 
 
-def test_a_database_that_one_node_has_split(uneven: Sandbox) -> None:
+def test_a_database_that_one_node_has_split(uneven):
     for words in (["check"], ["check", "--wait"], ["run"], ["rebalance"]):
         ended = run(uneven, *words)
         ended.expect(0)
         assert ended.json["warnings"] == [], ended.err
 
 
-def test_a_split_copy_is_refilled_after_its_volume_was_lost(uneven: Sandbox) -> None:
+def test_a_split_copy_is_refilled_after_its_volume_was_lost(uneven):
     uneven.lose_volume("couchdb-2")
     assert run(uneven).code == 0
     files = files_of(uneven, "couchdb-2", "big")
@@ -66,7 +65,7 @@ def test_a_split_copy_is_refilled_after_its_volume_was_lost(uneven: Sandbox) -> 
     assert run(uneven, "check").problems == {}
 
 
-def test_whole_copies_are_refilled_from_a_split_one(uneven: Sandbox) -> None:
+def test_whole_copies_are_refilled_from_a_split_one(uneven):
     for pod in ("couchdb-0", "couchdb-1"):
         uneven.stop(pod)
         uneven.wipe(pod)
@@ -77,7 +76,7 @@ def test_whole_copies_are_refilled_from_a_split_one(uneven: Sandbox) -> None:
         assert [len(file.live) for file in files_of(uneven, pod, "big").values()] == [DOCUMENTS]
 
 
-def test_an_empty_half_of_a_copy_with_many_updates(make_sandbox: Make) -> None:
+def test_an_empty_half_of_a_copy_with_many_updates(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/counters?q=1")
     for pod in sandbox.pods:
@@ -93,9 +92,7 @@ def test_an_empty_half_of_a_copy_with_many_updates(make_sandbox: Make) -> None:
     assert run(sandbox).code == 0
 
 
-def test_an_empty_half_next_to_more_documents_than_are_compared(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_empty_half_next_to_more_documents_than_are_compared(make_sandbox, monkeypatch):
     """Without ``--wait``, ``check`` needs the checkpoint of a synchronization."""
     monkeypatch.setattr(comparison, "REVISIONS_PAGE", 3)
     monkeypatch.setattr(comparison, "MAX_PAGES", 2)
@@ -113,11 +110,11 @@ def test_an_empty_half_next_to_more_documents_than_are_compared(
     assert run(sandbox, "check").problems == {}
 
 
-def test_drain_moves_all_databases_that_can_be_moved(uneven: Sandbox) -> None:
+def test_drain_moves_all_databases_that_can_be_moved(uneven):
     uneven.scale(4)
     form_cluster(uneven)
 
-    def restart(pod: str, request: Request) -> Response | None:
+    def restart(pod, request):
         if not request.path.endswith("/_restart"):
             return None
         uneven.node(pod).started_at = uneven.network.now()
@@ -131,7 +128,7 @@ def test_drain_moves_all_databases_that_can_be_moved(uneven: Sandbox) -> None:
     assert not any("orders" in path for path in _named_files(uneven, "couchdb-2"))
 
 
-def _named_files(sandbox: Sandbox, pod: str) -> list[str]:
+def _named_files(sandbox, pod):
     name = sandbox.nodes[pod].name
     return [
         shard_map.path(range_)
@@ -142,7 +139,7 @@ def _named_files(sandbox: Sandbox, pod: str) -> list[str]:
 
 
 @pytest.mark.parametrize("state", ["running", "stopped", "failed"])
-def test_shards_are_being_split(make_sandbox: Make, state: str) -> None:
+def test_shards_are_being_split(make_sandbox, state):
     """The database stays where it is. All other databases can be moved."""
     sandbox = with_settled_orders(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
@@ -160,7 +157,7 @@ def test_shards_are_being_split(make_sandbox: Make, state: str) -> None:
     assert not files_of(sandbox, "couchdb-3", "big")
 
 
-def purge(sandbox: Sandbox, path: str) -> None:
+def purge(sandbox, path):
     """Purges a document."""
     database, document = path.rsplit("/", 1)
     revision = ask(sandbox, "couchdb-0", path)["_rev"]
@@ -169,9 +166,7 @@ def purge(sandbox: Sandbox, path: str) -> None:
 
 
 @pytest.mark.parametrize(("documents", "purged"), [(0, False), (1, False), (1, True)])
-def test_a_split_half_has_lost_its_documents(
-    make_sandbox: Make, documents: int, purged: bool
-) -> None:
+def test_a_split_half_has_lost_its_documents(make_sandbox, documents, purged):
     """The documents are still in the unsplit file that the split has left behind."""
     sandbox = with_settled_orders(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
@@ -193,7 +188,7 @@ def test_a_split_half_has_lost_its_documents(
     assert run(sandbox, "check").problems["files_obsolete"] == "warning"
 
 
-def test_whole_files_that_a_split_has_left(make_sandbox: Make) -> None:
+def test_whole_files_that_a_split_has_left(make_sandbox):
     """The unsplit files are not reused, even without shard maps, so purges stay in effect."""
     sandbox = with_settled_orders(make_sandbox)
     put(sandbox, "couchdb-0", "/big?q=1")
@@ -218,7 +213,7 @@ def test_whole_files_that_a_split_has_left(make_sandbox: Make) -> None:
 # --- files without a shard map ---
 
 
-def test_a_backup_without_shard_maps(make_sandbox: Make) -> None:
+def test_a_backup_without_shard_maps(make_sandbox):
     sandbox = without_maps(make_sandbox, with_settled_orders(make_sandbox))
     for command in ("run", "check"):
         ended = run(sandbox, command)
@@ -233,7 +228,7 @@ def test_a_backup_without_shard_maps(make_sandbox: Make) -> None:
         assert ended.json["warnings"] == [], ended.err
 
 
-def test_files_that_moved_data_left_behind(make_sandbox: Make) -> None:
+def test_files_that_moved_data_left_behind(make_sandbox):
     """The old files are not reused, even if the shard maps are lost, so purges stay in effect."""
     sandbox = with_settled_orders(make_sandbox)
     old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-1"))
@@ -253,7 +248,7 @@ def test_files_that_moved_data_left_behind(make_sandbox: Make) -> None:
         assert send_request(restored, "couchdb-0", f"/orders/{name}").status_code == 404
 
 
-def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox: Make) -> None:
+def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox):
     sandbox = without_maps(make_sandbox, with_settled_orders(make_sandbox))
     for pod in sandbox.pods:
         for path in [path for path in files_of(sandbox, pod, "orders") if LOW in path]:
@@ -265,7 +260,7 @@ def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox: Make) -> No
     assert run(sandbox, "check").problems == {"files_obsolete": "info"}
 
 
-def test_a_deleted_database_whose_files_were_restored(make_sandbox: Make) -> None:
+def test_a_deleted_database_whose_files_were_restored(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     restore_files_of_deleted(sandbox)
     ended = run(sandbox, "check")
@@ -281,7 +276,7 @@ def test_a_deleted_database_whose_files_were_restored(make_sandbox: Make) -> Non
     assert run(sandbox, "check").problems == {}
 
 
-def test_documents_were_purged_before_the_database_was_deleted(make_sandbox: Make) -> None:
+def test_documents_were_purged_before_the_database_was_deleted(make_sandbox):
     """A purge raises the update sequence, although it leaves CouchDB no change to replicate."""
     sandbox = with_settled_orders(make_sandbox)
     revision = ask(sandbox, "couchdb-0", "/orders/d0")["_rev"]
@@ -296,7 +291,7 @@ def test_documents_were_purged_before_the_database_was_deleted(make_sandbox: Mak
 
 
 @pytest.mark.parametrize("recreated", [False, True])
-def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: bool) -> None:
+def test_documents_written_after_the_deletion(make_sandbox, recreated):
     """A node that was away still has the files, and a client has written a document there. If the
     database was not created again, `check` reports the files without a warning."""
     sandbox = with_settled_orders(make_sandbox)
@@ -323,7 +318,7 @@ def test_documents_written_after_the_deletion(make_sandbox: Make, recreated: boo
     assert run(sandbox, "adopt").written == set()
 
 
-def test_shard_maps_are_older_than_the_files(make_sandbox: Make) -> None:
+def test_shard_maps_are_older_than_the_files(make_sandbox):
     """The database was deleted and created again between the two backups."""
     sandbox = with_settled_orders(make_sandbox)
     volumes = {pod: sandbox.volume(pod) for pod in sandbox.pods}
@@ -342,7 +337,7 @@ def test_shard_maps_are_older_than_the_files(make_sandbox: Make) -> None:
 # --- shard maps that name the wrong nodes ---
 
 
-def test_a_script_removed_a_running_node_from_the_maps(make_sandbox: Make) -> None:
+def test_a_script_removed_a_running_node_from_the_maps(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox)
     ended = run(sandbox, "check")
@@ -353,7 +348,7 @@ def test_a_script_removed_a_running_node_from_the_maps(make_sandbox: Make) -> No
 
 
 @pytest.mark.parametrize("had_loss", [False, True])
-def test_a_map_names_a_copy_that_was_never_filled(make_sandbox: Make, had_loss: bool) -> None:
+def test_a_map_names_a_copy_that_was_never_filled(make_sandbox, had_loss):
     """Somebody has moved a shard by hand, and has edited the map before copying the file.
 
     The node could have lost its volume before the database was created.
@@ -375,9 +370,7 @@ def test_a_map_names_a_copy_that_was_never_filled(make_sandbox: Make, had_loss: 
 
 @pytest.mark.parametrize("copies", [1, 2])
 @pytest.mark.in_ci
-def test_documents_are_written_to_a_copy_that_was_never_filled(
-    make_sandbox: Make, copies: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_documents_are_written_to_a_copy_that_was_never_filled(make_sandbox, copies, monkeypatch):
     """We cannot tell which documents are right, so a person must save those in the other files."""
     sandbox = with_settled_orders(make_sandbox, 4)
     pods = sandbox.pods[:copies]
@@ -406,7 +399,7 @@ def test_documents_are_written_to_a_copy_that_was_never_filled(
     assert "files_obsolete" not in run(sandbox, "check").problems
 
 
-def test_documents_were_purged_from_a_copy_that_was_never_filled(make_sandbox: Make) -> None:
+def test_documents_were_purged_from_a_copy_that_was_never_filled(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     revision = ask(sandbox, "couchdb-0", f"/{name}/purged", "PUT", {})["rev"]
@@ -429,7 +422,7 @@ def test_the_node_with_an_empty_copy_starts_late(make_sandbox: Make, command: st
         assert "Shard maps do not name the files" in ended.json["message"], ended.err
 
 
-def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox: Make) -> None:
+def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox):
     """The file from before the move is not used, because deleted documents would come back.
 
     That still holds after the nodes that remember the lost volume have lost their own volumes. The
@@ -462,7 +455,7 @@ def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox: Make) -> 
     assert run(sandbox, "check").problems["files_obsolete"] == "warning"
 
 
-def test_nodes_get_new_names_after_a_volume_was_lost(make_sandbox: Make) -> None:
+def test_nodes_get_new_names_after_a_volume_was_lost(make_sandbox):
     """If a database had moved to the lost volume, its earlier file is still not used."""
     sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
@@ -476,7 +469,7 @@ def test_nodes_get_new_names_after_a_volume_was_lost(make_sandbox: Make) -> None
     assert run(renamed, "check").problems["files_obsolete"] == "warning"
 
 
-def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox: Make) -> None:
+def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox):
     """The missing volume had the last copy of a moved database.
 
     Only a person can choose to use the file from before the move.
@@ -491,7 +484,7 @@ def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox: Make) -> No
     assert count(renamed, name) == {DOCUMENTS}
 
 
-def test_documents_were_purged_after_a_split(make_sandbox: Make) -> None:
+def test_documents_were_purged_after_a_split(make_sandbox):
     """``check`` accepts that the unsplit file has more documents than the split copies.
 
     The purges explain the difference, although each split copy records only the purges of its own
@@ -511,7 +504,7 @@ def test_documents_were_purged_after_a_split(make_sandbox: Make) -> None:
     assert run(sandbox, "check").problems == {}
 
 
-def test_thousands_of_old_files(make_sandbox: Make) -> None:
+def test_thousands_of_old_files(make_sandbox):
     """``rebalance`` leaves them until the nodes were restarted. ``run`` reads only some of them."""
     sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
@@ -525,12 +518,12 @@ def test_thousands_of_old_files(make_sandbox: Make) -> None:
     assert count(sandbox, name) == {DOCUMENTS}
 
 
-def test_a_database_is_deleted_while_its_map_is_corrected(make_sandbox: Make) -> None:
+def test_a_database_is_deleted_while_its_map_is_corrected(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     deleted = False
 
-    def delete(_: str, request: Request) -> None:
+    def delete(_, request):
         nonlocal deleted
         if not deleted and request.method == "POST" and "include_docs" in request.target:
             deleted = True
@@ -541,7 +534,7 @@ def test_a_database_is_deleted_while_its_map_is_corrected(make_sandbox: Make) ->
     assert (deleted, count(sandbox, name)) == (True, {404})
 
 
-def test_a_name_that_no_node_has(make_sandbox: Make) -> None:
+def test_a_name_that_no_node_has(make_sandbox):
     """Only ``rebalance`` and ``drain`` remove it. A database without another copy blocks only
     itself."""
     sandbox = with_settled_orders(make_sandbox)
@@ -559,7 +552,7 @@ def test_a_name_that_no_node_has(make_sandbox: Make) -> None:
     assert DEAD in ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{name}")["by_node"]
 
 
-def test_volumes_whose_pods_are_numbered_from_1(make_sandbox: Make) -> None:
+def test_volumes_whose_pods_are_numbered_from_1(make_sandbox):
     old = with_settled_orders(make_sandbox)
     alone = create_database_on(old, {old.nodes["couchdb-1"].name})
     put(old, "couchdb-0", f"/{alone}/a", {})
@@ -576,12 +569,12 @@ def test_volumes_whose_pods_are_numbered_from_1(make_sandbox: Make) -> None:
     assert run(sandbox).code == run(sandbox, "check").code == 0
 
 
-def test_a_lost_answer_does_not_mean_that_databases_were_deleted(make_sandbox: Make) -> None:
+def test_a_lost_answer_does_not_mean_that_databases_were_deleted(make_sandbox):
     sandbox = without_maps(make_sandbox, with_settled_orders(make_sandbox))
     path, error = "/_node/_local/_dbs/_all_docs", {"error": "timeout", "reason": "test"}
     lost = list[str]()
 
-    def lose_first_answer(pod: str, request: Request) -> Response | None:
+    def lose_first_answer(pod, request):
         if lost or pod != "couchdb-1" or (request.method, request.path) != ("POST", path):
             return None
         lost.append(pod)

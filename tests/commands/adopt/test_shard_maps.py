@@ -5,7 +5,6 @@ that has the documents. Several of these tests generate their cases with Hypothe
 """
 
 import re
-from collections.abc import Mapping
 from zlib import crc32
 
 import pytest
@@ -16,10 +15,9 @@ from msgspec.structs import replace
 from couchdiscover.commands.adopt.shard_maps import adopted_document, new_ranges
 from couchdiscover.couch.answers import edited_map_document
 from couchdiscover.couch.shards import Copy, FileInfo, ShardMap, count_copies, has_hash
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, put
+from tests.support.setups.nodes import ask, put
 
 HERE = ("a@now", "b@now", "c@now")
 GONE = ("a@then", "b@then", "c@then")
@@ -39,7 +37,7 @@ places = st.dictionaries(st.sampled_from([*HERE, *GONE]), st.sampled_from(HERE))
 
 
 @st.composite
-def copies(draw: st.DrawFn) -> dict[Copy, FileInfo]:
+def copies(draw):
     """Files of the database on some of the nodes."""
     shard_map = ShardMap("db", {}, suffix=".1")
     every = [Copy(name, shard_map.file(range_)) for name in HERE for range_ in RANGES]
@@ -56,21 +54,19 @@ def copies(draw: st.DrawFn) -> dict[Copy, FileInfo]:
         ("", 0),
     ],
 )
-def test_copies_are_counted_by_hash(ranges: str, count: int) -> None:
+def test_copies_are_counted_by_hash(ranges, count):
     """Ranges overlap if only some nodes have split their copies."""
     assert count_copies(tuple(ranges.split())) == count
 
 
-def test_a_partition_decides_where_its_documents_are() -> None:
+def test_a_partition_decides_where_its_documents_are():
     halves = [has_hash("00000000-7fffffff", "p0:a", partitioned=value) for value in (True, False)]
     whole = [crc32(text) < 1 << 31 for text in (b"p0", b"p0:a")]
     assert halves == whole
 
 
 @pytest.mark.parametrize(("owner", "written"), [("a@now", None), ("a@then", ["a@now"])])
-def test_a_map_is_rewritten_only_if_it_has_an_old_name(
-    owner: str, written: list[str] | None
-) -> None:
+def test_a_map_is_rewritten_only_if_it_has_an_old_name(owner, written):
     whole, new_names = "00000000-ffffffff", {"a@then": "a@now"}
     shard_map = ShardMap("db", {whole: (owner,)}, suffix=".1")
     files = {Copy("a@now", shard_map.file(whole)): FileInfo("0" * 32, 1, 0, 1, 0)}
@@ -92,8 +88,8 @@ def test_a_map_is_rewritten_only_if_it_has_an_old_name(
     ],
 )
 def test_a_map_is_rewritten_only_if_its_copies_were_read_and_found(
-    make_sandbox: Make, pods: str, reason: str, message: str
-) -> None:
+    make_sandbox, pods, reason, message
+):
     sandbox = form_cluster(make_sandbox(3, namespace="prod"))
     for database in ("three", "other"):
         put(sandbox, "couchdb-0", f"/{database}?q=1")
@@ -103,7 +99,7 @@ def test_a_map_is_rewritten_only_if_its_copies_were_read_and_found(
     sandbox.network.skip(60)
     before = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/three")
 
-    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(pod, request, proceed):
         if pod[-1] in pods and re.search(r"three\.\d+$", request.path):
             return Response(
                 404 if reason == "no_db_file" else 500, {"error": "e", "reason": reason}
@@ -119,9 +115,7 @@ def test_a_map_is_rewritten_only_if_its_copies_were_read_and_found(
 
 
 @given(maps, places, copies())
-def test_a_map_names_what_is_there(
-    shard_map: ShardMap, now: Mapping[str, str], there: Mapping[Copy, FileInfo]
-) -> None:
+def test_a_map_names_what_is_there(shard_map, now, there):
     """A map lists only existing files, no empty one beside a filled one, and loses no range."""
     found = new_ranges(shard_map, now, GONE, HERE, there)
     lost = [
@@ -147,9 +141,7 @@ def test_a_map_names_what_is_there(
 
 
 @given(maps, places, copies())
-def test_rewriting_a_map_again_changes_nothing(
-    shard_map: ShardMap, now: Mapping[str, str], there: Mapping[Copy, FileInfo]
-) -> None:
+def test_rewriting_a_map_again_changes_nothing(shard_map, now, there):
     """Replacing the former names a second time changes nothing, so that a run can be repeated."""
     moved = {name: place for name, place in now.items() if name in GONE}
     found = new_ranges(shard_map, moved, GONE, HERE, there)
@@ -159,7 +151,7 @@ def test_rewriting_a_map_again_changes_nothing(
 
 
 @given(maps)
-def test_editing_a_map_keeps_its_other_fields(shard_map: ShardMap) -> None:
+def test_editing_a_map_keeps_its_other_fields(shard_map):
     """An edit preserves the other fields of a shard map's document.
 
     It also keeps ``by_node`` consistent with ``by_range``, or CouchDB would refuse the document.

@@ -4,13 +4,10 @@ It must fail if a node has not joined, is down, or has an incomplete or unreadab
 not raise a false alarm because a client writes during the check.
 """
 
-from collections.abc import Callable
-
 import pytest
 
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.nodes import (
-    Make,
     ask,
     create_database_on,
     create_documents,
@@ -18,13 +15,10 @@ from tests.support.setups.nodes import (
     intercept,
     put,
 )
-from tests.support.setups.sandbox import Sandbox
 
 
 @pytest.mark.parametrize("words", [(), ("--wait",)])
-def test_a_complete_cluster_passes_without_a_write(
-    any_sandbox: Make, words: tuple[str, ...]
-) -> None:
+def test_a_complete_cluster_passes_without_a_write(any_sandbox, words):
     sandbox = form_cluster(any_sandbox(3))
     ended = run(sandbox, "check", *words)
     ended.expect(0, result="done", problems={})
@@ -32,13 +26,13 @@ def test_a_complete_cluster_passes_without_a_write(
     assert ended.written == set()
 
 
-def test_nodes_that_have_not_joined_fail_the_check(make_sandbox: Make) -> None:
+def test_nodes_that_have_not_joined_fail_the_check(make_sandbox):
     ended = run(make_sandbox(3), "check")
     ended.expect(3, result="incomplete", written=set())
     assert "couchdb-1 and couchdb-2 have not joined the cluster." in ended.last_line
 
 
-def test_a_node_that_is_down(make_sandbox: Make) -> None:
+def test_a_node_that_is_down(make_sandbox):
     """``check`` fails while a node cannot be read. ``check --wait`` ends when the node is back."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-1")
@@ -53,13 +47,13 @@ def test_a_node_that_is_down(make_sandbox: Make) -> None:
     assert run(sandbox, "check", "--wait").code == 0
 
 
-def test_documents_that_are_written_during_the_check(make_sandbox: Make) -> None:
+def test_documents_that_are_written_during_the_check(make_sandbox):
     """A client writes between the reads of two copies. The copy that was read first must not count
     as an older, restored one."""
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
 
-    def write() -> None:
+    def write():
         for number in range(9):
             put(sandbox, "couchdb-0", f"/orders/new-{number}", {})
         ask(sandbox, "couchdb-0", "/orders/_sync_shards", "POST")
@@ -69,7 +63,7 @@ def test_documents_that_are_written_during_the_check(make_sandbox: Make) -> None
     assert run(sandbox, "check").problems == {}
 
 
-def test_a_copy_that_lacks_an_edit_is_incomplete(make_sandbox: Make) -> None:
+def test_a_copy_that_lacks_an_edit_is_incomplete(make_sandbox):
     """The copy has as many documents as the other copies."""
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?q=1")
@@ -84,7 +78,7 @@ def test_a_copy_that_lacks_an_edit_is_incomplete(make_sandbox: Make) -> None:
     assert run(sandbox, "check").code == 3
 
 
-def without_a_range(sandbox: Sandbox) -> None:
+def without_a_range(sandbox):
     """Removes a range from the shard map. CouchDB accepts such a map."""
     document = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")
     gone = max(document["by_range"])
@@ -96,13 +90,13 @@ def without_a_range(sandbox: Sandbox) -> None:
     put(sandbox, "couchdb-0", "/_node/_local/_dbs/orders", {**document, "by_node": by_node})
 
 
-def without_the_only_copy(sandbox: Sandbox) -> None:
+def without_the_only_copy(sandbox):
     name = create_database_on(sandbox, {sandbox.nodes["couchdb-1"].name})
     shards = sandbox.node("couchdb-1").volume.shards
     del shards[next(path for path in shards if f"/{name}." in path)]
 
 
-def with_files_that_cannot_be_read(sandbox: Sandbox) -> None:
+def with_files_that_cannot_be_read(sandbox):
     intercept(sandbox, fail_requests("couchdb-1", path="/_node/_local/shards"))
 
 
@@ -114,9 +108,7 @@ def with_files_that_cannot_be_read(sandbox: Sandbox) -> None:
         (with_files_that_cannot_be_read, "copies_unreadable"),
     ],
 )
-def test_data_that_cannot_be_read_fails_the_check(
-    make_sandbox: Make, damage: Callable[[Sandbox], None], reason: str
-) -> None:
+def test_data_that_cannot_be_read_fails_the_check(make_sandbox, damage, reason):
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     damage(sandbox)

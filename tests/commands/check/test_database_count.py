@@ -5,11 +5,10 @@ import pytest
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, ask, fail_requests, intercept, put, stop_pods
 from tests.support.setups.orders import with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import without_maps
 
 
-def assert_count(sandbox: Sandbox, count: int | None, *words: str) -> None:
+def assert_count(sandbox, count, *words):
     ended = run(sandbox, *words)
     ended.expect(0, f"Application databases: {'unknown' if count is None else count}.")
     assert ended.json["application_databases"] == count
@@ -27,37 +26,37 @@ def test_system_databases_and_deleted_ones_are_not_counted(
     assert_count(sandbox, 2, command)
 
 
-def test_adopt_counts_the_databases_whose_shard_maps_it_has_written(make_sandbox: Make) -> None:
+def test_adopt_counts_the_databases_whose_shard_maps_it_has_written(make_sandbox):
     restored = without_maps(make_sandbox, with_settled_orders(make_sandbox))
     assert run(restored, "check").json["application_databases"] is None
     assert_count(restored, 1, "adopt")
 
 
-def test_a_clone_whose_replications_are_held_has_a_count(make_sandbox: Make) -> None:
+def test_a_clone_whose_replications_are_held_has_a_count(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     put(sandbox, "couchdb-0", "/_replicator/job", {"source": "http://a/b", "target": "http://a/c"})
     assert_count(sandbox.clone_into("copy", separate=True), 1, "adopt", "--replications=hold")
 
 
-def test_a_stopped_pod_could_know_more_databases(make_sandbox: Make) -> None:
+def test_a_stopped_pod_could_know_more_databases(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     stop_pods(sandbox, "couchdb-2")
     assert_count(sandbox, None, "check", "--for=serving")
 
 
-def test_a_member_without_a_pod_could_know_more_databases(make_sandbox: Make) -> None:
+def test_a_member_without_a_pod_could_know_more_databases(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.scale(2)
     assert_count(sandbox, None, "check", "--for=serving")
 
 
-def test_shard_maps_that_cannot_be_read_give_no_count(make_sandbox: Make) -> None:
+def test_shard_maps_that_cannot_be_read_give_no_count(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     intercept(sandbox, fail_requests(*sandbox.pods, path="/_node/_local/_dbs/_all_docs"))
     assert run(sandbox, "check").json["application_databases"] is None
 
 
-def test_a_cluster_without_pods_is_not_called_empty(make_sandbox: Make) -> None:
+def test_a_cluster_without_pods_is_not_called_empty(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.scale(0)
     assert_count(sandbox, None, "check")

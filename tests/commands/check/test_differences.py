@@ -6,15 +6,15 @@ typo in the placement. A cluster with such a fault otherwise looks healthy.
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, intercept, put
+from tests.support.setups.nodes import intercept, put
 from tests.support.setups.shard_files import edit_map
 
 CONFIG = "/_node/_local/_config"
 
 
-def test_settings_that_differ_on_one_node_cause_a_warning(any_sandbox: Make) -> None:
+def test_settings_that_differ_on_one_node_cause_a_warning(any_sandbox):
     sandbox = form_cluster(any_sandbox(3))
     sandbox.restart("couchdb-2")
     assert run(form_cluster(sandbox), "check").problems == {}
@@ -30,10 +30,10 @@ def test_settings_that_differ_on_one_node_cause_a_warning(any_sandbox: Make) -> 
     assert "50000123" not in ended.out + ended.err
 
 
-def test_a_node_lacks_a_feature(make_sandbox: Make) -> None:
+def test_a_node_lacks_a_feature(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
 
-    def welcome(pod: str, request: Request) -> Response | None:
+    def welcome(pod, request):
         features = ["reshard"] if pod == "couchdb-2" else ["reshard", "search"]
         answer = Response(200, {"version": "3.5.2", "features": features})
         return answer if request.path == "/" else None
@@ -42,7 +42,7 @@ def test_a_node_lacks_a_feature(make_sandbox: Make) -> None:
     assert "nodes: 'feature search' (couchdb-2)." in run(sandbox, "check").json["warnings"][0]
 
 
-def test_one_range_has_two_of_three_copies(make_sandbox: Make) -> None:
+def test_one_range_has_two_of_three_copies(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?q=2")
     first = "00000000-7fffffff"
@@ -57,9 +57,7 @@ def test_one_range_has_two_of_three_copies(make_sandbox: Make) -> None:
 @pytest.mark.parametrize(
     ("placement", "problems"), [("a:1,b:1", []), ("a:1, b:1", [[" b"]]), ("a:1,b: 1", [["b: 1"]])]
 )
-def test_a_space_in_the_placement(
-    make_sandbox: Make, placement: str, problems: list[list[str]]
-) -> None:
+def test_a_space_in_the_placement(make_sandbox, placement, problems):
     sandbox = form_cluster(make_sandbox(2))
     for pod, zone in zip(sandbox.pods, "ab", strict=True):
         path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"

@@ -9,7 +9,7 @@ from couchdiscover_sandbox.couchdb.documents import Document
 from tests.support.checks.advice import advised, assert_readable, stored_documents, succeed
 from tests.support.running.runs import run
 from tests.support.setups.move_trouble import dies_when_copies_are_named
-from tests.support.setups.nodes import Make, ask
+from tests.support.setups.nodes import ask
 from tests.support.setups.scaling import put_claim, with_data
 from tests.support.setups.situations import make_cluster, pass_time
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 REPEAT = "To continue, repeat `couchdiscover drain`"
 
 
-def test_after_a_drain_the_advice_removes_the_pod(make_sandbox: Make) -> None:
+def test_after_a_drain_the_advice_removes_the_pod(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
@@ -31,13 +31,13 @@ def test_after_a_drain_the_advice_removes_the_pod(make_sandbox: Make) -> None:
     assert_readable(sandbox, documents)
 
 
-def test_no_scale_down_is_advised_if_it_would_remove_another_pod(make_sandbox: Make) -> None:
+def test_no_scale_down_is_advised_if_it_would_remove_another_pod(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     succeed(sandbox, "drain --pod=couchdb-1")
     advised(sandbox, "check", 0, "data: couchdb-1. Do not scale down: that removes couchdb-3.")
 
 
-def test_a_drain_that_ended_before_its_restart_must_be_repeated(make_sandbox: Make) -> None:
+def test_a_drain_that_ended_before_its_restart_must_be_repeated(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     usual = sandbox.intercept
     dies_when_copies_are_named(sandbox)
@@ -47,7 +47,7 @@ def test_a_drain_that_ended_before_its_restart_must_be_repeated(make_sandbox: Ma
     assert REPEAT in run(sandbox, "check").out
 
 
-def test_a_pod_is_not_drained_while_only_its_old_file_has_a_document(make_sandbox: Make) -> None:
+def test_a_pod_is_not_drained_while_only_its_old_file_has_a_document(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     succeed(sandbox, "drain --replicas=3")
     shards = sandbox.node("couchdb-3").volume.shards
@@ -56,14 +56,14 @@ def test_a_pod_is_not_drained_while_only_its_old_file_has_a_document(make_sandbo
     assert REPEAT in run(sandbox, "check").out
 
 
-def test_a_pod_is_not_called_drained_while_another_is_unavailable(make_sandbox: Make) -> None:
+def test_a_pod_is_not_called_drained_while_another_is_unavailable(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     succeed(sandbox, "drain --replicas=3")
     sandbox.stop("couchdb-1")
     assert "Pods are drained" not in run(sandbox, "check").out
 
 
-def test_the_table_calls_a_pod_drained_only_while_that_can_be_confirmed(make_sandbox: Make) -> None:
+def test_the_table_calls_a_pod_drained_only_while_that_can_be_confirmed(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     for words in (["drain", "--replicas=3"], ["check"]):
         assert run(sandbox, *words).expect(0).json["nodes"][3]["status"] == "drained", words
@@ -73,8 +73,8 @@ def test_the_table_calls_a_pod_drained_only_while_that_can_be_confirmed(make_san
 
 @pytest.mark.parametrize("has_lost_volume", [False, True])
 def test_a_drained_member_without_a_pod_does_not_disturb_a_starting_pod(
-    make_sandbox: Make, has_lost_volume: bool
-) -> None:
+    make_sandbox, has_lost_volume
+):
     """The replicas were lowered, but no Job has removed the member yet."""
     sandbox = with_data(make_sandbox, 4)
     succeed(sandbox, "drain --replicas=3")

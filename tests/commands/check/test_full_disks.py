@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
 import pytest
@@ -11,7 +11,7 @@ import requests
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.move_trouble import fill_volume
-from tests.support.setups.nodes import Make, put, send_request
+from tests.support.setups.nodes import put, send_request
 from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 
@@ -21,7 +21,7 @@ SMALL, LARGE = 4, 64
 """The sizes of a disk, in MiB."""
 
 
-def with_copy_behind(make: Make, *, is_full: bool) -> Sandbox:
+def with_copy_behind(make, *, is_full):
     sandbox = with_settled_orders(make)
     sandbox.pause_replication(PODS[1])
     sandbox.stop(PODS[1])
@@ -31,7 +31,7 @@ def with_copy_behind(make: Make, *, is_full: bool) -> Sandbox:
     return sandbox
 
 
-def test_a_plain_check_writes_nothing_and_names_the_command_that_tells(make_sandbox: Make) -> None:
+def test_a_plain_check_writes_nothing_and_names_the_command_that_tells(make_sandbox):
     ended = run(with_copy_behind(make_sandbox, is_full=True), "check")
     ended.expect(3, "full disk", HINT)
     assert not [request for request in ended.requests if request.method in ("PUT", "DELETE")]
@@ -39,9 +39,7 @@ def test_a_plain_check_writes_nothing_and_names_the_command_that_tells(make_sand
 
 @pytest.mark.parametrize("is_full", [True, False])
 @pytest.mark.parametrize(("words", "code"), [("check --write-test", 3), ("run --timeout=20s", 4)])
-def test_a_command_that_fails_for_a_copy_probes_the_disks(
-    make_sandbox: Make, words: str, code: int, is_full: bool
-) -> None:
+def test_a_command_that_fails_for_a_copy_probes_the_disks(make_sandbox, words, code, is_full):
     ended = run(with_copy_behind(make_sandbox, is_full=is_full), *words.split()).expect(code)
     assert ("The disks of these pods are full: couchdb-1 (enospc)." in ended.last_line) is is_full
 
@@ -52,11 +50,11 @@ Resize = Callable[[Sandbox, str, int], None]
 
 
 @pytest.fixture
-def resize(real_sandbox: Make) -> Iterator[Resize]:
+def resize(real_sandbox):
     """Gives a real node a file system of some MiB, or changes its size."""
     with ExitStack() as mounts:
 
-        def mount(sandbox: Sandbox, pod: str, size: int) -> None:
+        def mount(sandbox, pod, size):
             node = sandbox.nodes[pod]
             assert isinstance(node, RealNode)
             is_new = not os.path.ismount(node.data)
@@ -72,7 +70,7 @@ def resize(real_sandbox: Make) -> Iterator[Resize]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("full", [PODS[1:2], PODS], ids=["one", "all"])
-def test_real_full_disks_are_named(real_sandbox: Make, resize: Resize, full: list[str]) -> None:
+def test_real_full_disks_are_named(real_sandbox, resize, full):
     sandbox = real_sandbox(3, running=False)
     for pod in PODS:
         if pod not in sandbox.existing:

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import Copies, CopyState
-from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.check.plan import (
     plan_check,
     plan_serving,
@@ -51,25 +50,23 @@ UNREADY = FoundProblem(ProblemKey.POD_NOT_READY, Effect.WARNING, ("couchdb-0",),
         pytest.param(NO_ZONE, LOST_COPY, True, Wait, id="the error is not the loss"),
     ],
 )
-def test_which_errors_end_a_wait(
-    problem: FoundProblem, copies: Copies, may_wait: bool, verdict: type
-) -> None:
+def test_which_errors_end_a_wait(problem, copies, may_wait, verdict):
     seen = observation(member(0), size=1, copies=copies, earlier_findings=(problem.text,))
     assert isinstance(plan_check(seen, [problem], may_wait=may_wait), verdict)
 
 
-def test_a_problem_that_forbids_writes_ends_each_wait() -> None:
+def test_a_problem_that_forbids_writes_ends_each_wait():
     seen = observation(member(0), size=1)
     assert isinstance(plan_check(seen, [UNSAFE], may_wait=True), Refuse)
     assert isinstance(plan_serving(seen, [UNSAFE], {}), Refuse)
 
 
-def test_an_accepted_loss_ends_no_wait() -> None:
+def test_an_accepted_loss_ends_no_wait():
     assert refuse_loss(observation(member(0), size=1, copies=LOST_COPY), [ACCEPTED]) is None
 
 
 @pytest.mark.parametrize(("may_wait", "verdict"), [(False, Done), (True, Wait)])
-def test_only_a_wait_needs_a_replica(may_wait: bool, verdict: type) -> None:
+def test_only_a_wait_needs_a_replica(may_wait, verdict):
     seen = observation(size=0)
     assert isinstance(plan_check(seen, with_unready_error(seen, []), may_wait=may_wait), verdict)
 
@@ -81,12 +78,12 @@ def test_only_a_wait_needs_a_replica(may_wait: bool, verdict: type) -> None:
         pytest.param(observation(node(0), node(1)), Wait, id="a pod is silent"),
     ],
 )
-def test_an_error_is_named_before_the_missing_steps(seen: Observation, verdict: type) -> None:
+def test_an_error_is_named_before_the_missing_steps(seen, verdict):
     seen = replace(seen, earlier_findings=(NO_ZONE.text,))
     assert isinstance(plan_check(seen, [NO_ZONE], may_wait=False), verdict)
 
 
-def test_missing_steps_are_named_before_the_pods_that_wait_for_them() -> None:
+def test_missing_steps_are_named_before_the_pods_that_wait_for_them():
     unready = frozenset({"couchdb-0", "couchdb-1"})
     seen = observation(node(0), node(1), size=2, unready_pods=unready)
     problems = with_unready_error(seen, [])
@@ -96,12 +93,12 @@ def test_missing_steps_are_named_before_the_pods_that_wait_for_them() -> None:
     assert "Run `couchdiscover run`" in verdict.reason
 
 
-def test_one_ready_pod_is_enough() -> None:
+def test_one_ready_pod_is_enough():
     seen = observation(*cluster(0, 1, 2), unready_pods=frozenset({"couchdb-0"}))
     assert with_unready_error(seen, [UNREADY]) == [UNREADY]
 
 
-def test_the_error_that_no_pod_is_ready_comes_after_its_possible_causes() -> None:
+def test_the_error_that_no_pod_is_ready_comes_after_its_possible_causes():
     seen = observation(member(0), size=1, unready_pods=frozenset({"couchdb-0"}))
     error = replace(UNREADY, effect=Effect.ERROR)
     assert with_unready_error(seen, [UNREADY, NO_ZONE]) == [NO_ZONE, error]
@@ -154,9 +151,7 @@ def test_the_error_that_no_pod_is_ready_comes_after_its_possible_causes() -> Non
         ),
     ],
 )
-def test_whether_the_cluster_serves_clients(
-    seen: Observation, problems: list[FoundProblem], failures: dict[str, str], text: str
-) -> None:
+def test_whether_the_cluster_serves_clients(seen, problems, failures, text):
     verdict = plan_serving(seen, problems, failures)
     assert isinstance(verdict, Done | Wait)
     assert (
@@ -196,7 +191,7 @@ def test_whether_the_cluster_serves_clients(
         ),
     ],
 )
-def test_what_run_has_not_done(seen: Observation, for_clients: bool, symptom: str) -> None:
+def test_what_run_has_not_done(seen, for_clients, symptom):
     wait = wait_for_run(seen, for_clients=for_clients)
     assert wait is not None
     assert wait.reason == f"{symptom} Run `couchdiscover run`."

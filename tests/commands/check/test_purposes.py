@@ -7,14 +7,13 @@ is Ready, or while databases are hidden, because they would create those databas
 import pytest
 
 from tests.support.running.runs import call_after_requests, form_cluster, run
-from tests.support.setups.nodes import Make, ask, create_database_on, create_documents, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, create_database_on, create_documents, put
 from tests.support.setups.situations import configure
 
 SERVING = ("check", "--for=serving")
 
 
-def test_applications_start_while_a_node_is_down(newest_or_real: Make) -> None:
+def test_applications_start_while_a_node_is_down(newest_or_real):
     sandbox = form_cluster(newest_or_real(3))
     single = create_database_on(sandbox, {sandbox.nodes["couchdb-2"].name})
     sandbox.stop("couchdb-2")
@@ -29,7 +28,7 @@ def test_applications_start_while_a_node_is_down(newest_or_real: Make) -> None:
 
 
 @pytest.mark.slow
-def test_applications_wait_for_the_first_installation(make_sandbox: Make) -> None:
+def test_applications_wait_for_the_first_installation(make_sandbox):
     sandbox = make_sandbox(3)
     ended = run(sandbox, *SERVING, "--wait", "--timeout=5s")
     ended.expect(4, "have not joined the cluster")
@@ -38,7 +37,7 @@ def test_applications_wait_for_the_first_installation(make_sandbox: Make) -> Non
     assert ended.json["warnings"] == []
 
 
-def test_a_warning_that_ends_while_check_waits_is_not_in_its_result(make_sandbox: Make) -> None:
+def test_a_warning_that_ends_while_check_waits_is_not_in_its_result(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     maintenance_mode = "/_node/_local/_config/couchdb/maintenance_mode"
     put(sandbox, "couchdb-1", maintenance_mode, "true")
@@ -46,7 +45,7 @@ def test_a_warning_that_ends_while_check_waits_is_not_in_its_result(make_sandbox
     sandbox.publish()
     assert "Pods are not Ready" in str(run(sandbox, "check").expect(3).json["warnings"])
 
-    def recover() -> None:
+    def recover():
         put(sandbox, "couchdb-1", maintenance_mode, "false")
         sandbox.existing["couchdb-2"].initializing = False
         sandbox.publish()
@@ -56,7 +55,7 @@ def test_a_warning_that_ends_while_check_waits_is_not_in_its_result(make_sandbox
     assert run(sandbox, "check", "--wait").expect(0).json["warnings"] == []
 
 
-def test_a_node_that_gets_no_requests_does_not_serve(make_sandbox: Make) -> None:
+def test_a_node_that_gets_no_requests_does_not_serve(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     put(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/maintenance_mode", "nolb")
     ended = run(sandbox, *SERVING)
@@ -64,7 +63,7 @@ def test_a_node_that_gets_no_requests_does_not_serve(make_sandbox: Make) -> None
 
 
 @pytest.mark.slow
-def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox: Make) -> None:
+def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     sandbox.rename(namespace="restored")
     ended = run(sandbox, *SERVING)
@@ -72,7 +71,7 @@ def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox: M
 
 
 @pytest.mark.slow
-def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox: Make) -> None:
+def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox):
     """The applications would not find the database, and would create it again."""
     sandbox = form_cluster(make_sandbox(1))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -84,7 +83,7 @@ def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox: M
 
 
 @pytest.mark.slow
-def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox: Make) -> None:
+def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox):
     """The second copy was on a pod that a scale-down has removed."""
     sandbox = form_cluster(make_sandbox(4))
     names = {sandbox.nodes[pod].name for pod in ("couchdb-2", "couchdb-3")}
@@ -100,11 +99,11 @@ def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox
 @pytest.mark.slow
 @pytest.mark.parametrize("words", ["--for=healthy", "--for=serving", "--write-test"])
 @pytest.mark.parametrize("cause", ["`config`", "`kubectl describe pod`"])
-def test_clients_need_a_ready_pod(make_sandbox: Make, words: str, cause: str) -> None:
+def test_clients_need_a_ready_pod(make_sandbox, words, cause):
     sandbox = form_cluster(make_sandbox(2))
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
 
-    def take_out(pod: str) -> None:
+    def take_out(pod):
         if cause == "`config`":
             configure(sandbox, [pod], "chttpd/require_valid_user", "true")
         else:
@@ -118,7 +117,7 @@ def test_clients_need_a_ready_pod(make_sandbox: Make, words: str, cause: str) ->
     assert run(sandbox, "check", words).expect(3, cause).problems["pod_not_ready"] == "error"
 
 
-def set_initializing(sandbox: Sandbox, *, is_initializing: bool) -> None:
+def set_initializing(sandbox, *, is_initializing):
     """While an initContainer runs, a pod is not Ready."""
     for pod in sandbox.existing.values():
         pod.initializing = is_initializing
@@ -127,7 +126,7 @@ def set_initializing(sandbox: Sandbox, *, is_initializing: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("purpose", ["--for=healthy", "--for=serving"])
-def test_check_waits_for_a_ready_pod(make_sandbox: Make, purpose: str) -> None:
+def test_check_waits_for_a_ready_pod(make_sandbox, purpose):
     sandbox = form_cluster(make_sandbox(2))
     set_initializing(sandbox, is_initializing=True)
     run(sandbox, "check", purpose, "--wait", "--timeout=5s").expect(4, "not Ready")
@@ -138,14 +137,14 @@ def test_check_waits_for_a_ready_pod(make_sandbox: Make, purpose: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_missing_setup_is_named_before_the_pods_that_wait_for_it(make_sandbox: Make) -> None:
+def test_the_missing_setup_is_named_before_the_pods_that_wait_for_it(make_sandbox):
     sandbox = make_sandbox(3)
     set_initializing(sandbox, is_initializing=True)
     run(sandbox, "check").expect(3, "Run `couchdiscover run`")
 
 
 @pytest.mark.slow
-def test_no_pod_is_ready_in_maintenance_mode(make_sandbox: Make) -> None:
+def test_no_pod_is_ready_in_maintenance_mode(make_sandbox):
     """The message names the cause."""
     sandbox = form_cluster(make_sandbox(2))
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
@@ -156,7 +155,7 @@ def test_no_pod_is_ready_in_maintenance_mode(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_unknown_readiness_is_not_an_error(make_sandbox: Make) -> None:
+def test_unknown_readiness_is_not_an_error(make_sandbox):
     """The controller has not counted the pods, and v1 Endpoints list all of them as addresses."""
     sandbox = form_cluster(make_sandbox(2))
     set_initializing(sandbox, is_initializing=True)
@@ -166,7 +165,7 @@ def test_unknown_readiness_is_not_an_error(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_a_move_needs_no_ready_pod(make_sandbox: Make) -> None:
+def test_a_move_needs_no_ready_pod(make_sandbox):
     sandbox = form_cluster(make_sandbox(4))
     set_initializing(sandbox, is_initializing=True)
     run(sandbox, "drain", "--replicas=3").expect(0)

@@ -16,19 +16,17 @@ these cases, which have a test each:
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count, product
-from typing import Any
 
 import pytest
 
 from couchdiscover.observe.copies import search
 from couchdiscover_sandbox.couchdb.volume import File
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.many_databases import add_databases
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.move_trouble import dies_when_copies_are_named
 from tests.support.setups.nodes import (
-    Make,
     ask,
     create_database_on,
     create_documents,
@@ -39,7 +37,6 @@ from tests.support.setups.nodes import (
     stop_pods,
 )
 from tests.support.setups.orders import with_replicated_orders, with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
 from tests.support.setups.shard_files import (
     edit_map,
@@ -55,7 +52,7 @@ SHARD_MAP = "/_node/_local/_dbs/orders"
 YES = f"The other nodes have all ranges of {DEAD_POD}."
 
 
-def check(sandbox: Sandbox, *words: str) -> dict[str, Any]:
+def check(sandbox, *words):
     """Returns what ``check`` reports about ``DEAD_POD``."""
     ended = run(sandbox, "check", *words)
     (report,) = (each for each in ended.json["unavailable_pods"] if each["pod"] == DEAD_POD)
@@ -64,26 +61,26 @@ def check(sandbox: Sandbox, *words: str) -> dict[str, Any]:
     return dict(report)
 
 
-def assert_unknown(sandbox: Sandbox, cause: str) -> None:
+def assert_unknown(sandbox, cause):
     report = check(sandbox, "--all-copies")
     assert report["ranges_elsewhere"] == "unknown", report
     assert cause in report["message"]
 
 
-def assert_depends(sandbox: Sandbox, database: str) -> None:
+def assert_depends(sandbox, database):
     report = check(sandbox, "--all-copies")
     assert report["ranges_elsewhere"] == "no", report
     assert database in report["dependent_databases"]
 
 
-def names(sandbox: Sandbox, *pods: str) -> set[str]:
+def names(sandbox, *pods):
     return {sandbox.nodes[pod].name for pod in pods}
 
 
 # --- the usual answers ---
 
 
-def test_no_while_a_database_has_its_only_copy_on_the_pod(newest_or_real: Make) -> None:
+def test_no_while_a_database_has_its_only_copy_on_the_pod(newest_or_real):
     sandbox = with_replicated_orders(newest_or_real)
     assert run(sandbox, "check").json["unavailable_pods"] == []
     single = create_database_on(sandbox, names(sandbox, DEAD_POD))
@@ -97,7 +94,7 @@ def test_no_while_a_database_has_its_only_copy_on_the_pod(newest_or_real: Make) 
     assert YES in run(sandbox, "check", "--output=text").expect(3).out.splitlines()
 
 
-def test_a_single_copy_on_another_pod_does_not_matter(make_sandbox: Make) -> None:
+def test_a_single_copy_on_another_pod_does_not_matter(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     create_database_on(sandbox, names(sandbox, SECOND))
     stop_pods(sandbox, DEAD_POD)
@@ -105,7 +102,7 @@ def test_a_single_copy_on_another_pod_does_not_matter(make_sandbox: Make) -> Non
 
 
 @pytest.mark.parametrize("stopped", [DEAD_POD, SECOND], ids=["split", "unsplit"])
-def test_the_halves_of_a_split_copy_stand_for_the_whole(make_sandbox: Make, stopped: str) -> None:
+def test_the_halves_of_a_split_copy_stand_for_the_whole(make_sandbox, stopped):
     sandbox = split_on_one_node(make_sandbox)
     sandbox.stop(stopped)
     (report,) = run(sandbox, "check").json["unavailable_pods"]
@@ -116,7 +113,7 @@ def test_the_halves_of_a_split_copy_stand_for_the_whole(make_sandbox: Make, stop
 
 
 @pytest.mark.parametrize("state", ["unnoticed", "refilling", "closed"])
-def test_a_copy_on_a_new_volume_does_not_count(make_sandbox: Make, state: str) -> None:
+def test_a_copy_on_a_new_volume_does_not_count(make_sandbox, state):
     sandbox = with_settled_orders(make_sandbox)
     pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
     for number in range(3):
@@ -133,7 +130,7 @@ def test_a_copy_on_a_new_volume_does_not_count(make_sandbox: Make, state: str) -
     assert "orders" in check(sandbox)["unverified_databases"]
 
 
-def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(newest_or_real: Make) -> None:
+def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(newest_or_real):
     """Both new copies can be equal, because they lack the same documents."""
     sandbox = with_replicated_orders(newest_or_real)
     for pod in (FIRST, SECOND):
@@ -152,7 +149,7 @@ def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(newest_or_rea
     assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
 
 
-def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox: Make) -> None:
+def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(SECOND)
     put(sandbox, FIRST, "/orders/missed", {})
@@ -166,7 +163,7 @@ def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox: Make) -> Non
 
 
 @pytest.mark.slow
-def test_the_answer_does_not_cover_a_write_that_only_the_dead_pod_has(make_sandbox: Make) -> None:
+def test_the_answer_does_not_cover_a_write_that_only_the_dead_pod_has(make_sandbox):
     """That write got status 202, and the two other copies agree with each other."""
     sandbox = with_settled_orders(make_sandbox)
     separate(sandbox, DEAD_POD)
@@ -179,7 +176,7 @@ def test_the_answer_does_not_cover_a_write_that_only_the_dead_pod_has(make_sandb
     assert check(sandbox)["message"] == YES
 
 
-def test_a_single_other_copy_could_have_missed_writes(newest_or_real: Make) -> None:
+def test_a_single_other_copy_could_have_missed_writes(newest_or_real):
     sandbox = form_cluster(newest_or_real(3))
     pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
     sandbox.stop(SECOND)
@@ -189,14 +186,14 @@ def test_a_single_other_copy_could_have_missed_writes(newest_or_real: Make) -> N
     assert_unknown(sandbox, f"only one other copy, which could be behind: {pair}.")
 
 
-def test_a_node_in_maintenance_mode_does_not_count(make_sandbox: Make) -> None:
+def test_a_node_in_maintenance_mode_does_not_count(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     configure(sandbox, [SECOND], "couchdb/maintenance_mode", "true")
     sandbox.stop(DEAD_POD)
     assert_unknown(sandbox, "Only 1 of 3 members")
 
 
-def test_a_database_that_is_being_moved_is_not_verified(make_sandbox: Make) -> None:
+def test_a_database_that_is_being_moved_is_not_verified(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     shard_map = ask(sandbox, FIRST, SHARD_MAP)
     source, target = sandbox.nodes[DEAD_POD].name, sandbox.nodes[SECOND].name
@@ -210,7 +207,7 @@ def test_a_database_that_is_being_moved_is_not_verified(make_sandbox: Make) -> N
 # --- a listed copy is missing or unreadable ---
 
 
-def test_missing_files_do_not_count(newest_or_real: Make) -> None:
+def test_missing_files_do_not_count(newest_or_real):
     sandbox = with_replicated_orders(newest_or_real)
     sandbox.stop(DEAD_POD)
     for pod in (FIRST, SECOND):
@@ -223,7 +220,7 @@ def test_missing_files_do_not_count(newest_or_real: Make) -> None:
     assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
 
 
-def test_files_that_couchdb_creates_again_during_the_check_do_not_count(make_sandbox: Make) -> None:
+def test_files_that_couchdb_creates_again_during_the_check_do_not_count(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
     volumes = [sandbox.node(pod).volume.shards for pod in (FIRST, SECOND)]
@@ -231,7 +228,7 @@ def test_files_that_couchdb_creates_again_during_the_check_do_not_count(make_san
     for shards, path in product(volumes, paths):
         del shards[path]
 
-    def create_empty_files() -> None:
+    def create_empty_files():
         for shards, path in product(volumes, paths):
             shards[path] = File()
 
@@ -240,11 +237,11 @@ def test_files_that_couchdb_creates_again_during_the_check_do_not_count(make_san
 
 
 @pytest.mark.parametrize("damaged", [[SECOND], [FIRST, SECOND]], ids=["one", "both"])
-def test_unreadable_copies_do_not_count(make_sandbox: Make, damaged: list[str]) -> None:
+def test_unreadable_copies_do_not_count(make_sandbox, damaged):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
 
-    def fail(pod: str, request: Request) -> Response | None:
+    def fail(pod, request):
         is_damaged = pod in damaged and "orders." in request.path
         return Response(500, {"error": "badmatch", "reason": "corrupt"}) if is_damaged else None
 
@@ -258,9 +255,7 @@ def test_unreadable_copies_do_not_count(make_sandbox: Make, damaged: list[str]) 
 # --- a listed copy was not read ---
 
 
-def test_only_all_copies_reads_beyond_the_sample(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_only_all_copies_reads_beyond_the_sample(make_sandbox, monkeypatch):
     monkeypatch.setattr(search, "SEARCH_SECONDS", 0.0)  # each observation reads only one batch
     sandbox = form_cluster(make_sandbox(3))
     add_databases(sandbox, sandbox.pods, search.SAMPLE)  # with two ranges each
@@ -272,13 +267,13 @@ def test_only_all_copies_reads_beyond_the_sample(
     assert check(sandbox, "--all-copies")["message"] == YES
 
 
-def test_a_check_for_serving_reads_too_little(make_sandbox: Make) -> None:
+def test_a_check_for_serving_reads_too_little(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
     assert check(sandbox, "--for=serving")["ranges_elsewhere"] == "unknown"
 
 
-def test_unavailable_pods_do_not_vouch_for_each_other(make_sandbox: Make) -> None:
+def test_unavailable_pods_do_not_vouch_for_each_other(make_sandbox):
     sandbox = with_settled_orders(make_sandbox, 5)
     ask(sandbox, FIRST, "/orders", "DELETE")
     pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
@@ -287,7 +282,7 @@ def test_unavailable_pods_do_not_vouch_for_each_other(make_sandbox: Make) -> Non
     assert [report["dependent_databases"] for report in reports] == [[pair], [pair]]
 
 
-def test_a_member_outside_the_statefulset_does_not_count(make_sandbox: Make) -> None:
+def test_a_member_outside_the_statefulset_does_not_count(make_sandbox):
     sandbox = with_settled_orders(make_sandbox, 4)
     outside = make_sandbox(1, statefulset="zone-b", beside=sandbox).nodes["zone-b-0"].name
     add_member(sandbox, FIRST, outside)
@@ -301,7 +296,7 @@ def test_a_member_outside_the_statefulset_does_not_count(make_sandbox: Make) -> 
 # --- the shard maps do not show what the pod stores ---
 
 
-def test_the_only_responding_node_has_missed_a_database(make_sandbox: Make) -> None:
+def test_the_only_responding_node_has_missed_a_database(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(FIRST)
     put(sandbox, SECOND, "/missed")
@@ -310,7 +305,7 @@ def test_the_only_responding_node_has_missed_a_database(make_sandbox: Make) -> N
     assert_unknown(sandbox, "shard maps could be missing")
 
 
-def test_the_responding_nodes_have_files_without_a_shard_map(make_sandbox: Make) -> None:
+def test_the_responding_nodes_have_files_without_a_shard_map(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
     path, file = files_of(sandbox, FIRST, "orders").popitem()
@@ -318,7 +313,7 @@ def test_the_responding_nodes_have_files_without_a_shard_map(make_sandbox: Make)
     assert_unknown(sandbox, "no shard map: unmapped.")
 
 
-def test_a_losing_shard_map_could_list_the_pod(make_sandbox: Make) -> None:
+def test_a_losing_shard_map_could_list_the_pod(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     separate(sandbox, DEAD_POD)
     for pod in (FIRST, DEAD_POD):
@@ -329,7 +324,7 @@ def test_a_losing_shard_map_could_list_the_pod(make_sandbox: Make) -> None:
     assert_unknown(sandbox, "conflicting shard maps: orders.")
 
 
-def test_the_pod_is_not_a_member(make_sandbox: Make) -> None:
+def test_the_pod_is_not_a_member(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
     remove_member(sandbox, FIRST, sandbox.nodes[DEAD_POD].name)
@@ -337,21 +332,21 @@ def test_the_pod_is_not_a_member(make_sandbox: Make) -> None:
     assert_unknown(sandbox, "No responding node knows its node name")
 
 
-def test_the_pod_could_have_the_files_of_an_unknown_node(make_sandbox: Make) -> None:
+def test_the_pod_could_have_the_files_of_an_unknown_node(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     name_wrong_node(sandbox)
     sandbox.stop(DEAD_POD)
     assert_unknown(sandbox, "list unknown nodes")
 
 
-def test_no_node_responds(make_sandbox: Make) -> None:
+def test_no_node_responds(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     stop_pods(sandbox, *sandbox.pods)
     assert_unknown(sandbox, "No responding node")
     assert "ranges" not in run(sandbox, "check", "--output=text").out
 
 
-def test_a_volume_that_was_refilled_without_the_pod_is_not_trusted(make_sandbox: Make) -> None:
+def test_a_volume_that_was_refilled_without_the_pod_is_not_trusted(make_sandbox):
     """A write with status 201 could have reached only the dead pod and the volume that was lost."""
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, FIRST, "orders")
@@ -369,7 +364,7 @@ def test_a_volume_that_was_refilled_without_the_pod_is_not_trusted(make_sandbox:
     assert check(sandbox, "--all-copies")["ranges_elsewhere"] == "yes"
 
 
-def test_volumes_that_run_has_never_marked_are_named_as_the_cause(make_sandbox: Make) -> None:
+def test_volumes_that_run_has_never_marked_are_named_as_the_cause(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     for pod in sandbox.pods:
         del sandbox.node(pod).dbs.local["couchdiscover"]
@@ -378,7 +373,7 @@ def test_volumes_that_run_has_never_marked_are_named_as_the_cause(make_sandbox: 
 
 
 @pytest.mark.slow
-def test_an_unfinished_move_is_named_and_can_end_on_a_new_volume(make_sandbox: Make) -> None:
+def test_an_unfinished_move_is_named_and_can_end_on_a_new_volume(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     dies_when_copies_are_named(sandbox)
     run(sandbox, "drain", "--replicas=3", "--timeout=3s").expect(4)
@@ -405,11 +400,11 @@ def test_an_unfinished_move_is_named_and_can_end_on_a_new_volume(make_sandbox: M
         pytest.param("/_dbs/_all_docs", id="between listing the files and reading the maps"),
     ],
 )
-def test_yes_although_clients_create_databases(make_sandbox: Make, path: str) -> None:
+def test_yes_although_clients_create_databases(make_sandbox, path):
     sandbox, numbers = with_settled_orders(make_sandbox), count()
     sandbox.stop(DEAD_POD)
 
-    def create(_pod: str, request: Request) -> None:
+    def create(_pod, request):
         if path in request.path:
             sandbox.ask(FIRST, "PUT", f"/user{next(numbers)}")
 
@@ -418,11 +413,11 @@ def test_yes_although_clients_create_databases(make_sandbox: Make, path: str) ->
     assert next(numbers) > 1
 
 
-def test_yes_on_real_nodes_with_a_database_for_each_user(real_sandbox: Make) -> None:
+def test_yes_on_real_nodes_with_a_database_for_each_user(real_sandbox):
     sandbox, done = with_replicated_orders(real_sandbox), threading.Event()
     sandbox.stop(DEAD_POD, kill=True)
 
-    def create_databases() -> None:
+    def create_databases():
         for number in count():
             put(sandbox, FIRST, f"/user{number}")
             put(sandbox, SECOND, f"/user{number}/profile", {})
@@ -439,7 +434,7 @@ def test_yes_on_real_nodes_with_a_database_for_each_user(real_sandbox: Make) -> 
     assert set(messages) == {YES}
 
 
-def hide_until_second_reading(sandbox: Sandbox, database: str, *, with_map: bool = True) -> None:
+def hide_until_second_reading(sandbox, database, *, with_map=True):
     """Takes a database off the responding nodes. After the first reading, empty files appear there,
     and ``with_map`` also its shard map, as if replication had delivered it late."""
     nodes = [sandbox.node(pod) for pod in (FIRST, SECOND)]
@@ -451,7 +446,7 @@ def hide_until_second_reading(sandbox: Sandbox, database: str, *, with_map: bool
         for path in own_paths:
             del sandbox.node(pod).volume.shards[path]
 
-    def arrive() -> None:
+    def arrive():
         for node, own_paths, shard_map in zip(nodes, paths.values(), maps, strict=True):
             node.volume.shards.update({path: File() for path in own_paths})
             if with_map:
@@ -463,8 +458,8 @@ def hide_until_second_reading(sandbox: Sandbox, database: str, *, with_map: bool
 @pytest.mark.parametrize("with_map", [True, False], ids=["with its map", "only its files"])
 @pytest.mark.parametrize("clock", ["right", "ahead"])
 def test_an_old_database_that_arrives_late_is_not_taken_for_a_new_one(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, clock: str, with_map: bool
-) -> None:
+    make_sandbox, monkeypatch, clock, with_map
+):
     """Only the dead pod has its documents. ``clock`` is that of the node that has created it."""
     sandbox = with_settled_orders(make_sandbox)
     with monkeypatch.context() as patch:
@@ -477,9 +472,7 @@ def test_an_old_database_that_arrives_late_is_not_taken_for_a_new_one(
     assert_unknown(sandbox, ": late.")
 
 
-def test_old_files_that_are_created_again_between_two_listings_do_not_count(
-    make_sandbox: Make,
-) -> None:
+def test_old_files_that_are_created_again_between_two_listings_do_not_count(make_sandbox):
     """A new database makes the check list the files a second time."""
     sandbox = with_settled_orders(make_sandbox)
     pass_time(sandbox)
@@ -489,7 +482,7 @@ def test_old_files_that_are_created_again_between_two_listings_do_not_count(
     for shards, path in product(volumes, paths):
         del shards[path]
 
-    def create_files() -> None:
+    def create_files():
         sandbox.ask(FIRST, "PUT", "/user")
         for shards, path in product(volumes, paths):
             shards[path] = File()
@@ -499,13 +492,11 @@ def test_old_files_that_are_created_again_between_two_listings_do_not_count(
 
 
 @pytest.mark.parametrize(("copies", "answer"), [(1, "no"), (2, "unknown")])
-def test_a_new_database_needs_a_majority_of_its_copies_elsewhere_too(
-    make_sandbox: Make, copies: int, answer: str
-) -> None:
+def test_a_new_database_needs_a_majority_of_its_copies_elsewhere_too(make_sandbox, copies, answer):
     sandbox = with_settled_orders(make_sandbox)
     sandbox.stop(DEAD_POD)
 
-    def create() -> None:  # with three ranges, each node is listed for some
+    def create():  # with three ranges, each node is listed for some
         sandbox.ask(FIRST, "PUT", f"/user?q=3&n={copies}")
 
     call_after_requests(sandbox, "/statefulsets/", create)
@@ -517,7 +508,7 @@ def test_a_new_database_needs_a_majority_of_its_copies_elsewhere_too(
 # --- a member has no pod any more ---
 
 
-def after_a_scale_down(make: Make, nodes: int) -> Sandbox:
+def after_a_scale_down(make, nodes):
     """Returns three pods, whose nodes still list the drained members."""
     sandbox = with_data(make, nodes)
     run(sandbox, "drain", "--replicas=3").expect(0)
@@ -528,16 +519,14 @@ def after_a_scale_down(make: Make, nodes: int) -> Sandbox:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [4, 5])
-def test_yes_beside_drained_members_that_run_has_not_removed(
-    make_sandbox: Make, nodes: int
-) -> None:
+def test_yes_beside_drained_members_that_run_has_not_removed(make_sandbox, nodes):
     sandbox = after_a_scale_down(make_sandbox, nodes)
     sandbox.stop(DEAD_POD)
     assert check(sandbox, "--all-copies")["message"] == YES
 
 
 @pytest.mark.slow
-def test_one_node_is_no_majority_beside_a_drained_member(make_sandbox: Make) -> None:
+def test_one_node_is_no_majority_beside_a_drained_member(make_sandbox):
     sandbox = after_a_scale_down(make_sandbox, 4)
     sandbox.stop(FIRST)
     put(sandbox, SECOND, "/missed")
@@ -547,9 +536,7 @@ def test_one_node_is_no_majority_beside_a_drained_member(make_sandbox: Make) -> 
 
 
 @pytest.mark.parametrize("state", ["empty, but not drained", "cordoned, but with copies"])
-def test_a_member_that_has_left_without_a_whole_drain_still_counts(
-    make_sandbox: Make, state: str
-) -> None:
+def test_a_member_that_has_left_without_a_whole_drain_still_counts(make_sandbox, state):
     sandbox = with_settled_orders(make_sandbox, 3 if state.startswith("empty") else 4)
     sandbox.scale(4)
     form_cluster(sandbox)

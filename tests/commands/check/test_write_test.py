@@ -5,14 +5,12 @@ and must clean up even if a response is lost or a node dies.
 """
 
 from couchdiscover.commands.check.write_test import CLUSTER_DB, NODE_LOCAL_DB, TEST_ID_PREFIX
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, intercept, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, intercept, put
 
 
-def contents(sandbox: Sandbox) -> list[object]:
+def contents(sandbox):
     """Returns what a test could leave: databases, also deleted ones, changes and documents."""
     documents = ask(sandbox, "couchdb-0", f"{CLUSTER_DB}/_all_docs")["rows"]
     # CouchDB itself creates this design document soon after the database.
@@ -25,7 +23,7 @@ def contents(sandbox: Sandbox) -> list[object]:
     return found
 
 
-def test_it_passes_and_leaves_nothing(any_sandbox: Make) -> None:
+def test_it_passes_and_leaves_nothing(any_sandbox):
     sandbox = form_cluster(any_sandbox(3))
     before = contents(sandbox)
     for database in (NODE_LOCAL_DB, CLUSTER_DB):
@@ -35,7 +33,7 @@ def test_it_passes_and_leaves_nothing(any_sandbox: Make) -> None:
     assert contents(sandbox) == before
 
 
-def test_each_node_is_written_through_and_read_through_another(make_sandbox: Make) -> None:
+def test_each_node_is_written_through_and_read_through_another(make_sandbox):
     ended = run(form_cluster(make_sandbox(3)), "check", "--wait", "--write-test")
     requests = [
         request
@@ -49,11 +47,11 @@ def test_each_node_is_written_through_and_read_through_another(make_sandbox: Mak
     assert pods == {"PUT": ["0", "1", "2"], "GET": ["1", "2", "0"]}
 
 
-def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(make_sandbox: Make) -> None:
+def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     full = Response(500, {"error": "badmatch", "reason": "{error,enospc}"})
 
-    def refuse(pod: str, request: Request) -> Response | Wire | None:
+    def refuse(pod, request):
         if pod == "couchdb-1" and request.is_write and request.path.startswith(NODE_LOCAL_DB):
             return Wire((60.0,)) if "/_local/couchdiscover" in request.path else full
         return None
@@ -65,11 +63,11 @@ def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(make_sandbox: 
     assert "The disks of these pods are full: couchdb-1 (enospc)." in ended.last_line
 
 
-def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox: Make) -> None:
+def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     before = contents(sandbox)
 
-    def lose_answer(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def lose_answer(_, request, proceed):
         answer = proceed()
         is_test_write = request.method == "PUT" and request.path.startswith(CLUSTER_DB)
         return Wire(reset=True) if is_test_write else answer
@@ -79,11 +77,11 @@ def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox: Make) -> None:
     assert contents(sandbox) == before
 
 
-def test_a_node_that_does_not_see_the_write(make_sandbox: Make) -> None:
+def test_a_node_that_does_not_see_the_write(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     missing = Response(404, {"error": "not_found", "reason": "missing"})
 
-    def hide_document(pod: str, request: Request) -> Response | None:
+    def hide_document(pod, request):
         is_test_document = request.path.startswith(f"{CLUSTER_DB}/{TEST_ID_PREFIX}")
         return missing if pod == "couchdb-1" and is_test_document else None
 
@@ -92,17 +90,17 @@ def test_a_node_that_does_not_see_the_write(make_sandbox: Make) -> None:
     ended.expect(3, "read through couchdb-1")
 
 
-def test_nothing_is_written_to_a_cluster_that_is_not_ready(make_sandbox: Make) -> None:
+def test_nothing_is_written_to_a_cluster_that_is_not_ready(make_sandbox):
     for nodes in (0, 2):
         ended = run(make_sandbox(nodes), "check", "--write-test")
         ended.expect(3, written=set())
 
 
-def test_a_node_dies_after_its_write(make_sandbox: Make) -> None:
+def test_a_node_dies_after_its_write(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     before, written = contents(sandbox), list[str]()
 
-    def die(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def die(pod, request, proceed):
         if pod in written:
             return Wire(reset=True)
         if request.method == "PUT" and request.path.startswith(f"{CLUSTER_DB}/{TEST_ID_PREFIX}"):
@@ -115,11 +113,11 @@ def test_a_node_dies_after_its_write(make_sandbox: Make) -> None:
     assert contents(sandbox) == before
 
 
-def test_a_copy_that_deletes_late(make_sandbox: Make) -> None:
+def test_a_copy_that_deletes_late(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     deleted = list[str]()
 
-    def list_once_more(_: str, request: Request) -> Response | None:
+    def list_once_more(_, request):
         if request.method == "DELETE":
             deleted.append(request.path[request.path.index(TEST_ID_PREFIX) :])
         elif deleted and "_local_docs" in request.path:
@@ -131,13 +129,13 @@ def test_a_copy_that_deletes_late(make_sandbox: Make) -> None:
     assert deleted == []
 
 
-def test_a_document_that_stays_after_its_deletion(make_sandbox: Make) -> None:
+def test_a_document_that_stays_after_its_deletion(make_sandbox):
     """The list also has a document whose id has no time. It is not ours, and must stay."""
     sandbox = form_cluster(make_sandbox(1))
     foreign = f"{NODE_LOCAL_DB}/{TEST_ID_PREFIX}by-hand"
     put(sandbox, "couchdb-0", foreign, {})
 
-    def ignore_deletion(_: str, request: Request) -> Response | None:
+    def ignore_deletion(_, request):
         is_ignored = request.method == "DELETE" and request.path.startswith(CLUSTER_DB)
         return Response(200, {"ok": True}) if is_ignored else None
 
@@ -146,11 +144,11 @@ def test_a_document_that_stays_after_its_deletion(make_sandbox: Make) -> None:
     assert ask(sandbox, "couchdb-0", foreign)
 
 
-def test_a_write_that_stalls_once(make_sandbox: Make) -> None:
+def test_a_write_that_stalls_once(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     before, stalls = contents(sandbox), [Wire(reset=True)]
 
-    def stall(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def stall(_, request, proceed):
         answer = proceed()
         return stalls.pop() if request.method == "PUT" and stalls else answer
 

@@ -8,22 +8,21 @@ import pytest
 
 from tests.support.running.runs import form_cluster, start
 from tests.support.setups.application import INI, Application
-from tests.support.setups.nodes import Make, ask
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
 
 
-def install(make: Make, nodes: int) -> tuple[Sandbox, Application]:
+def install(make, nodes):
     """The operator enables ``couch_peruser`` once. Nodes that join later are left to ``run``."""
     sandbox = form_cluster(make(nodes, ini=INI))
     configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
     return sandbox, Application(sandbox, form_cluster(make(1, namespace="remote", ini=INI)))
 
 
-def add_pod(sandbox: Sandbox) -> Sandbox:
+def add_pod(sandbox):
     """Adds a pod whose node has disabled ``couch_peruser``, because no ``run`` came in time."""
     sandbox.scale(sandbox.replicas + 1)
     path = "/_node/_local/_config/couch_peruser/enable"
@@ -31,21 +30,19 @@ def add_pod(sandbox: Sandbox) -> Sandbox:
     return sandbox
 
 
-def run_and_use(
-    sandbox: Sandbox, application: Application, *words: str, pod: str | None = None
-) -> None:
+def run_and_use(sandbox, application, *words, pod=None):
     application.wait_until_quiet()
     start(sandbox, *words, pod=pod).wait(900).expect(0)
     application.assert_works()
 
 
 @pytest.mark.in_ci
-def test_after_a_scale_up(real_sandbox: Make) -> None:
+def test_after_a_scale_up(real_sandbox):
     sandbox, application = install(real_sandbox, 2)
     run_and_use(add_pod(sandbox), application, "scale", "--replicas=3")
 
 
-def test_after_a_rebalance_a_killed_drain_and_a_scale_down(real_sandbox: Make) -> None:
+def test_after_a_rebalance_a_killed_drain_and_a_scale_down(real_sandbox):
     sandbox, application = install(real_sandbox, 3)
     run_and_use(form_cluster(add_pod(sandbox)), application, "rebalance")
     application.wait_until_quiet()
@@ -56,7 +53,7 @@ def test_after_a_rebalance_a_killed_drain_and_a_scale_down(real_sandbox: Make) -
     run_and_use(sandbox, application, "scale", "--replicas=3")
 
 
-def test_after_a_move_to_files_from_before_a_restart(real_sandbox: Make) -> None:
+def test_after_a_move_to_files_from_before_a_restart(real_sandbox):
     """A killed run leaves such files. They are complete, so nothing is written to them."""
     sandbox, application = install(real_sandbox, 3)
     name, path = sandbox.nodes["couchdb-2"].name, "/_node/_local/_dbs/_replicator"
@@ -74,7 +71,7 @@ def test_after_a_move_to_files_from_before_a_restart(real_sandbox: Make) -> None
     application.assert_works()
 
 
-def test_after_a_refill_and_an_adoption(real_sandbox: Make) -> None:
+def test_after_a_refill_and_an_adoption(real_sandbox):
     sandbox, application = install(real_sandbox, 3)
     sandbox.replace("couchdb-2", data=False)
     run_and_use(sandbox, application, "run", pod="couchdb-2")

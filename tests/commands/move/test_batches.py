@@ -14,10 +14,9 @@ from couchdiscover.commands.move.phases import REQUEST_SECONDS
 from couchdiscover.observe.copies import index_wait
 from couchdiscover.observe.copies.index_wait import BUILD_START_SECONDS, INDEXER_DELAY
 from couchdiscover.output.log import LOGGER
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, count_documents, intercept, put, send_request
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, count_documents, intercept, put, send_request
 
 pytestmark = pytest.mark.slow
 
@@ -26,12 +25,12 @@ DRAIN = ("drain", "--replicas=3")
 
 
 @pytest.fixture(autouse=True)
-def _small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+def _small_batches(monkeypatch):
     for module in ("progress", "observe", "apply.copies"):
         monkeypatch.setattr(f"couchdiscover.commands.move.{module}.DATABASES", 2)
 
 
-def indexed(make: Make, nodes: int = 4) -> Sandbox:
+def indexed(make, nodes=4):
     """A cluster with databases that each have an index."""
     sandbox = form_cluster(make(nodes))
     for name in NAMES:
@@ -45,13 +44,13 @@ def indexed(make: Make, nodes: int = 4) -> Sandbox:
 class Timeline:
     """When each database was filled, named and finished, on the simulated clock."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox):
         self.now = sandbox.network.now
         self.filled, self.named, self.finished = (dict[str, float]() for _ in range(3))
         self.restarts = Counter[str]()
         intercept(sandbox, self.note)
 
-    def note(self, pod: str, request: Request) -> Response | None:
+    def note(self, pod, request):
         self.restarts[pod] += request.path.endswith("/_restart")
         if request.path.endswith("/_dbs/_bulk_docs"):
             for document in request.json()["docs"]:
@@ -59,10 +58,10 @@ class Timeline:
                 times[document["_id"]] = self.now()
         elif request.method == "PUT" and request.target.count("/") == 3:
             self.filled |= {name: self.now() for name in NAMES if f"/{name}." in request.path}
-        return None
+        return
 
 
-def test_the_waits_overlap_and_stay_as_long(make_sandbox: Make) -> None:
+def test_the_waits_overlap_and_stay_as_long(make_sandbox):
     timeline = Timeline(sandbox := indexed(make_sandbox))
     assert run(sandbox, *DRAIN).code == 0
     for name in NAMES:
@@ -73,15 +72,13 @@ def test_the_waits_overlap_and_stay_as_long(make_sandbox: Make) -> None:
     assert +timeline.restarts == {"couchdb-3": 1}
 
 
-def test_a_long_build_in_the_last_batch_delays_the_first(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_long_build_in_the_last_batch_delays_the_first(make_sandbox, monkeypatch):
     """If it takes the only channel, it can have kept CouchDB from indexing the first batch."""
     monkeypatch.setattr(index_wait, "BIG_CHANNELS", 1)
     timeline = Timeline(sandbox := indexed(make_sandbox))
     task, ends_at = dict[str, object](), 0.0
 
-    def build(pod: str, request: Request) -> Response | None:
+    def build(pod, request):
         nonlocal ends_at
         timeline.note(pod, request)
         if len(timeline.filled) == len(NAMES) and not task:
@@ -97,7 +94,7 @@ def test_a_long_build_in_the_last_batch_delays_the_first(
     assert min(timeline.named[name] for name in NAMES) - INDEXER_DELAY >= ends_at - 1 > 0  # a poll
 
 
-def opened(request: Request, design: str = "_design/app") -> Response | None:
+def opened(request, design="_design/app"):
     """Answers that CouchDB has opened the views of a design document for each file."""
     if "purge-mrview" not in request.target:
         return None
@@ -107,9 +104,7 @@ def opened(request: Request, design: str = "_design/app") -> Response | None:
 @pytest.mark.parametrize(
     "case", ["built", "another design document", "pushed", "search index", "too many"]
 )
-def test_a_copy_that_was_written_at_once_waits_only_for_its_build(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, case: str
-) -> None:
+def test_a_copy_that_was_written_at_once_waits_only_for_its_build(make_sandbox, monkeypatch, case):
     timeline = Timeline(sandbox := indexed(make_sandbox))
     design = "_design/other" if case == "another design document" else "_design/app"
     if case == "pushed":
@@ -127,9 +122,7 @@ def test_a_copy_that_was_written_at_once_waits_only_for_its_build(
 
 
 @pytest.mark.parametrize("case", ["complete", "began earlier", "failed"])
-def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, case: str
-) -> None:
+def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(make_sandbox, monkeypatch, case):
     """An earlier build covers only a part, and CouchDB begins the next one up to a minute later."""
     monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     timeline = Timeline(sandbox := indexed(make_sandbox))
@@ -140,7 +133,7 @@ def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
     files = ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs")
     tasks = [build | {"node": n.name, "database": f} for n in sandbox.nodes.values() for f in files]
 
-    def answer(pod: str, request: Request) -> Response | None:
+    def answer(pod, request):
         timeline.note(pod, request)
         is_building = request.path == "/_active_tasks" and first <= timeline.now() < last
         return Response(200, tasks) if is_building else None
@@ -152,13 +145,11 @@ def test_a_pushed_copy_waits_for_a_build_that_began_after_its_fill(
     assert (waited < INDEXER_DELAY) is (case == "complete")
 
 
-def test_large_copies_get_their_checkpoints_during_the_wait_for_requests(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_large_copies_get_their_checkpoints_during_the_wait_for_requests(make_sandbox, monkeypatch):
     monkeypatch.setattr("couchdiscover.commands.move.apply.pushes.REVISIONS_PAGE", 2)
     timeline, synced = Timeline(sandbox := indexed(make_sandbox)), set[str]()
 
-    def note(pod: str, request: Request) -> None:
+    def note(pod, request):
         timeline.note(pod, request)
         name = request.path.split("/")[1]
         if request.path.endswith("/_sync_shards") and name in timeline.named:
@@ -169,12 +160,12 @@ def test_large_copies_get_their_checkpoints_during_the_wait_for_requests(
     assert synced == {*NAMES}
 
 
-def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Make) -> None:
+def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox):
     timeline = Timeline(sandbox := indexed(make_sandbox))
     late = [f"late{number}" for number in range(8)]
     written, counts_at_edits = list[str](), list[list[int]]()
 
-    def write_and_look(pod: str, request: Request) -> None:
+    def write_and_look(pod, request):
         timeline.note(pod, request)
         if request.path == "/_active_tasks" and len(timeline.filled) == len(NAMES) and not written:
             written.extend(late)
@@ -192,11 +183,11 @@ def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox: Mak
     assert [counts for counts in counts_at_edits if len(set(counts)) > 1] == []
 
 
-def test_databases_that_are_deleted_meanwhile_cause_no_second_restart(make_sandbox: Make) -> None:
+def test_databases_that_are_deleted_meanwhile_cause_no_second_restart(make_sandbox):
     timeline = Timeline(sandbox := indexed(make_sandbox))
     deleted = list[str]()
 
-    def delete(pod: str, request: Request) -> None:
+    def delete(pod, request):
         timeline.note(pod, request)
         if request.path == "/_active_tasks" and len(timeline.filled) == len(NAMES) and not deleted:
             deleted.append([*timeline.filled][-1])
@@ -209,24 +200,22 @@ def test_databases_that_are_deleted_meanwhile_cause_no_second_restart(make_sandb
     assert send_request(sandbox, "couchdb-1", f"/{deleted[0]}").status_code == 404
 
 
-def test_each_of_several_emptied_nodes_is_restarted_once(make_sandbox: Make) -> None:
+def test_each_of_several_emptied_nodes_is_restarted_once(make_sandbox):
     timeline = Timeline(sandbox := indexed(make_sandbox, nodes=5))
     assert run(sandbox, *DRAIN).code == 0
     assert +timeline.restarts == {"couchdb-3": 1, "couchdb-4": 1}
 
 
-def test_the_log_says_every_30_seconds_what_is_left(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_log_says_every_30_seconds_what_is_left(make_sandbox, monkeypatch):
     sandbox, times = indexed(make_sandbox), list[float]()
     log = LOGGER.info
 
-    def note(text: str, extra: dict[str, object] | None = None) -> None:
+    def note(text, extra=None):
         if text.startswith("Moving "):
             times.append(sandbox.network.now())
         log(text, extra=extra)
 
-    def slow_down(_: str, request: Request) -> None:
+    def slow_down(_, request):
         if "/shards/" in request.path:
             sandbox.network.sleep(1.0)
 
@@ -236,10 +225,10 @@ def test_the_log_says_every_30_seconds_what_is_left(
     assert max(later - first for first, later in pairwise([*times, sandbox.network.now()])) <= 30
 
 
-def test_the_last_verification_may_take_longer_than_the_timeout(make_sandbox: Make) -> None:
+def test_the_last_verification_may_take_longer_than_the_timeout(make_sandbox):
     timeline = Timeline(sandbox := indexed(make_sandbox))
 
-    def slow_down(pod: str, request: Request) -> None:
+    def slow_down(pod, request):
         timeline.note(pod, request)
         if timeline.finished.keys() >= {*NAMES} and "/shards/" in request.path:
             sandbox.network.sleep(3.0)

@@ -7,22 +7,18 @@ acknowledged.
 
 import itertools
 import re
-from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import pytest
 
 from couchdiscover.commands.move.apply import copies, file_settings, fills, links
-from couchdiscover.commands.move.copied_values import ValuePair
 from couchdiscover.commands.move.old_files import FILL_MARKER
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.checks.guard import Guard
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, ask, create_database_on, intercept, put
 from tests.support.setups.places import place
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure, make_cluster, pass_time
 
 pytestmark = pytest.mark.slow
@@ -36,7 +32,7 @@ READY = {"httpGet": {"path": "/_up", "port": 5984}, "periodSeconds": 5}
 class Database:
     """A database of one range with a copy on ``OLD``. With four copies, a drain drops that one."""
 
-    def __init__(self, make: Make, copies: int, documents: int = 5) -> None:
+    def __init__(self, make, copies, documents=5):
         self.sandbox = sandbox = form_cluster(make(4))
         names = {sandbox.nodes[pod].name for pod in sandbox.pods[-copies:]}
         configure(sandbox, sandbox.pods, "cluster/n", "4")
@@ -49,13 +45,13 @@ class Database:
         self.send("PUT", "_design/app", VIEW)
         pass_time(sandbox)
 
-    def send(self, method: str, path: str, body: object = None) -> Any:
+    def send(self, method, path, body=None):
         return self.sandbox.ask(FIRST, method, f"/{self.name}/{path}", body)
 
-    def revision(self, name: str) -> str:
+    def revision(self, name):
         return str(self.send("GET", name)["_rev"])
 
-    def change_everything(self) -> None:
+    def change_everything(self):
         self.send("PUT", "_local/new", {"new": True})
         self.send("PUT", "_local/edited", {"new": True})  # this keeps its revision
         self.send("PUT", "_local/counted", {"new": True, "_rev": "0-1"})
@@ -68,7 +64,7 @@ class Database:
         self.send("POST", "_purge", {"d2": [self.revision("d2")]})
 
     @property
-    def is_filled(self) -> bool:
+    def is_filled(self):
         """Whether a node that the shard map does not name has a file with the documents."""
         (owners,) = self.sandbox.ask(FIRST, "GET", f"/{self.name}/_shards")["shards"].values()
         others = (node for node in map(self.sandbox.node, self.sandbox.pods))
@@ -79,22 +75,22 @@ class Database:
         )
 
     @property
-    def is_named(self) -> bool:
+    def is_named(self):
         moves = str(
             self.sandbox.node(FIRST).dbs.docs[self.name].winner.body.get("couchdiscover", "")
         )
         return bool(moves) and "255.255.255.255" not in moves
 
     @property
-    def is_restarting(self) -> bool:
+    def is_restarting(self):
         return not self.sandbox.node(OLD).running
 
 
-def act_once(sandbox: Sandbox, is_due: Callable[[], bool], act: Callable[[], object]) -> list[bool]:
+def act_once(sandbox, is_due, act):
     """Acts before the first request at which it is due. The result is empty until then."""
     done = list[bool]()
 
-    def look(_pod: str, _request: Request) -> None:
+    def look(_pod, _request):
         if not done and is_due():
             done.append(True)
             act()
@@ -103,11 +99,11 @@ def act_once(sandbox: Sandbox, is_due: Callable[[], bool], act: Callable[[], obj
     return done
 
 
-def kill_when(sandbox: Sandbox, is_due: Callable[[], bool], *words: str) -> None:
+def kill_when(sandbox, is_due, *words):
     """Runs a command that gets no answers once it is due."""
     is_dead = False
 
-    def lose(_pod: str, _request: Request) -> Wire | None:
+    def lose(_pod, _request):
         nonlocal is_dead
         is_dead = is_dead or is_due()
         return Wire(reset=True) if is_dead else None
@@ -126,7 +122,7 @@ CASES = [
 
 @pytest.mark.parametrize(("copies", "phase"), CASES)
 @pytest.mark.in_ci
-def test_each_write_in_each_phase(make_sandbox: Make, copies: int, phase: str) -> None:
+def test_each_write_in_each_phase(make_sandbox, copies, phase):
     database = Database(make_sandbox, copies)
     done = act_once(database.sandbox, lambda: getattr(database, phase), database.change_everything)
     run(database.sandbox, *DRAIN).expect(0)
@@ -135,10 +131,10 @@ def test_each_write_in_each_phase(make_sandbox: Make, copies: int, phase: str) -
 
 
 @pytest.mark.parametrize("copies", [1, 3, 4])
-def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox: Make, copies: int) -> None:
+def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox, copies):
     database = Database(make_sandbox, copies)
 
-    def write_and_die() -> bool:
+    def write_and_die():
         if is_due := database.is_restarting and database.is_named:
             database.change_everything()
         return is_due
@@ -151,7 +147,7 @@ def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox: Make, copi
 
 @pytest.mark.parametrize("phase", ["is_filled", "is_named"])
 @pytest.mark.parametrize("limit", [200, 7000])
-def test_a_second_change_of_the_purge_limit(make_sandbox: Make, phase: str, limit: int) -> None:
+def test_a_second_change_of_the_purge_limit(make_sandbox, phase, limit):
     database = Database(make_sandbox, 1)
     set_limit = partial(database.send, "PUT", "_purged_infos_limit")
     set_limit(5000)
@@ -160,7 +156,7 @@ def test_a_second_change_of_the_purge_limit(make_sandbox: Make, phase: str, limi
     assert database.send("GET", "_purged_infos_limit") == limit
 
 
-def test_the_purge_limit_outlasts_a_kill_after_the_last_edit(make_sandbox: Make) -> None:
+def test_the_purge_limit_outlasts_a_kill_after_the_last_edit(make_sandbox):
     database = Database(make_sandbox, 1)
     database.send("PUT", "_purged_infos_limit", 5000)
     kill_when(database.sandbox, lambda: OLD not in str(database.send("GET", "_shards")), *DRAIN)
@@ -168,11 +164,11 @@ def test_the_purge_limit_outlasts_a_kill_after_the_last_edit(make_sandbox: Make)
     assert database.send("GET", "_purged_infos_limit") == 5000
 
 
-def test_an_unconfirmed_purge_limit_is_set_again(make_sandbox: Make) -> None:
+def test_an_unconfirmed_purge_limit_is_set_again(make_sandbox):
     database = Database(make_sandbox, 1)
     database.send("PUT", "_purged_infos_limit", 5000)
 
-    def lose(_pod: str, request: Request) -> Wire | None:
+    def lose(_pod, request):
         sets_limit = request.method == "PUT" and request.path.endswith("/_purged_infos_limit")
         return Wire(reset=True) if sets_limit and database.is_named else None
 
@@ -186,14 +182,12 @@ PURGED = "Documents were purged while these databases moved"
 
 @pytest.mark.parametrize("phase", ["is_named", "is_restarting"])
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_a_purge_during_a_move_gets_a_warning(
-    make_sandbox: Make, phase: str, is_killed: bool
-) -> None:
+def test_a_purge_during_a_move_gets_a_warning(make_sandbox, phase, is_killed):
     """Real nodes can undo it. The shard map tells a later run which purges are new."""
     database = Database(make_sandbox, 1)
     purge = {"d2": [database.revision("d2")]}
 
-    def is_due() -> bool:
+    def is_due():
         return bool(getattr(database, phase))
 
     if is_killed:
@@ -207,7 +201,7 @@ def test_a_purge_during_a_move_gets_a_warning(
     assert "only the same revisions again, and skip documents that" in ended.err
 
 
-def test_a_purge_before_a_move_gets_no_warning(make_sandbox: Make) -> None:
+def test_a_purge_before_a_move_gets_no_warning(make_sandbox):
     database = Database(make_sandbox, 3)
     database.send("POST", "_purge", {"d2": [database.revision("d2")]})
     act_once(database.sandbox, lambda: database.is_named, lambda: database.send("PUT", "new", {}))
@@ -216,10 +210,8 @@ def test_a_purge_before_a_move_gets_no_warning(make_sandbox: Make) -> None:
     assert PURGED not in ended.err
 
 
-def test_the_check_objects_if_the_source_always_wins(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def differs(_name: str, pair: ValuePair, *_: object, **__: object) -> bool:
+def test_the_check_objects_if_the_source_always_wins(make_sandbox, monkeypatch):
+    def differs(_name, pair, *_, **__):
         return bool(pair.source != pair.target)
 
     monkeypatch.setattr(file_settings, "is_source_newer", differs)
@@ -230,12 +222,12 @@ def test_the_check_objects_if_the_source_always_wins(
         run(database.sandbox, *DRAIN)
 
 
-def test_a_local_document_that_lives_only_until_the_restart(make_sandbox: Make) -> None:
+def test_a_local_document_that_lives_only_until_the_restart(make_sandbox):
     """A client's lock is an example: the old copy receives its creation, but not its deletion."""
     database, named_at = Database(make_sandbox, 1), list[float]()
     now = database.sandbox.network.now
 
-    def lock(_pod: str, _request: Request) -> None:
+    def lock(_pod, _request):
         if database.is_named and not named_at:
             named_at.append(now())
         elif len(named_at) == 1 and now() > named_at[0] + 20:
@@ -250,11 +242,11 @@ def test_a_local_document_that_lives_only_until_the_restart(make_sandbox: Make) 
     assert database.send("GET", "_local/lock")["error"] == "not_found"
 
 
-def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox: Make) -> None:
+def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox):
     """Afterwards, the new copy looks as if it had missed a write."""
     database = Database(make_sandbox, 1)
 
-    def lock(_pod: str, request: Request) -> None:
+    def lock(_pod, request):
         if request.path.endswith("/_restart"):
             database.send("PUT", "_local/lock", {})
         elif database.is_restarting:
@@ -265,12 +257,12 @@ def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox: Make) -> No
     assert database.send("GET", "_local/lock")["error"] == "not_found"
 
 
-def test_a_local_document_begins_again_at_its_first_revision(make_sandbox: Make) -> None:
+def test_a_local_document_begins_again_at_its_first_revision(make_sandbox):
     """This happens right before the shard map lists the new copy, which has the higher revision."""
     database, done = Database(make_sandbox, 1), list[bool]()
     database.send("PUT", "_local/counted", {"_rev": "0-6"})
 
-    def write(_pod: str, request: Request) -> None:
+    def write(_pod, request):
         if request.path.endswith("/_dbs/_bulk_docs") and database.is_filled and not done:
             done.append(True)
             database.send("PUT", "_local/counted", {"new": True})
@@ -281,7 +273,7 @@ def test_a_local_document_begins_again_at_its_first_revision(make_sandbox: Make)
     assert database.send("GET", "_local/counted")["new"]
 
 
-def test_deletions_during_each_restart_of_a_scale_down_below_three(make_sandbox: Make) -> None:
+def test_deletions_during_each_restart_of_a_scale_down_below_three(make_sandbox):
     """A pod restarts for its moves, and its other copies are dropped in a later round."""
     sandbox = form_cluster(make_sandbox(5))
     put(sandbox, FIRST, "/orders?q=8")
@@ -290,7 +282,7 @@ def test_deletions_during_each_restart_of_a_scale_down_below_three(make_sandbox:
     for path in deleted:
         put(sandbox, FIRST, path, {})
 
-    def delete(_pod: str, _request: Request) -> None:
+    def delete(_pod, _request):
         for pod in [pod for pod in left if not sandbox.node(pod).running]:
             for path in left.pop(pod):
                 sandbox.ask(FIRST, "DELETE", f"{path}?rev=0-1")
@@ -303,7 +295,7 @@ def test_deletions_during_each_restart_of_a_scale_down_below_three(make_sandbox:
     assert {sandbox.ask(FIRST, "GET", path).get("error") for path in deleted} == {"not_found"}
 
 
-def test_dropping_copies_keeps_the_newest_local_document(make_sandbox: Make) -> None:
+def test_dropping_copies_keeps_the_newest_local_document(make_sandbox):
     """Two of three copies have acknowledged the second write. CouchDB never replicates it."""
     sandbox, path = make_cluster(make_sandbox), "/orders/_local/cursor"
     first = ask(sandbox, FIRST, path, "PUT", {"at": 1})
@@ -326,9 +318,7 @@ def test_dropping_copies_keeps_the_newest_local_document(make_sandbox: Make) -> 
         ("PUT", "_revs_limit", 7),
     ],
 )
-def test_dropping_copies_warns_if_no_revision_decides(
-    make_sandbox: Make, absent: str, method: str, path: str, body: object
-) -> None:
+def test_dropping_copies_warns_if_no_revision_decides(make_sandbox, absent, method, path, body):
     sandbox, names = make_cluster(make_sandbox), [f"shop-{number}" for number in range(5)]
     for name in names:
         put(sandbox, FIRST, f"/{name}")
@@ -346,7 +336,7 @@ def test_dropping_copies_warns_if_no_revision_decides(
 # --- revisions that the source has lost ---
 
 
-def delete_after_many_updates(database: Database, position: int = 1011) -> None:
+def delete_after_many_updates(database, position=1011):
     """The history of the deletion no longer reaches back to the first revision."""
     sandbox = database.sandbox
     shard_map = sandbox.node(FIRST).map_of(database.name)
@@ -358,22 +348,22 @@ def delete_after_many_updates(database: Database, position: int = 1011) -> None:
     sandbox.network.acknowledged[database.name, shard_map.suffix, "d1"] = None
 
 
-def with_index_wait(make: Make, monkeypatch: pytest.MonkeyPatch) -> Database:
+def with_index_wait(make, monkeypatch):
     monkeypatch.setattr("couchdiscover.commands.move.apply.copies.index_now", lambda *_: False)
     return Database(make, 3, documents=30)
 
 
-def is_marked(database: Database) -> bool:
+def is_marked(database):
     nodes = map(database.sandbox.node, database.sandbox.pods)
     files = (f for n in nodes for p, f in n.volume.shards.items() if f"/{database.name}." in p)
     return any(FILL_MARKER.partition("/")[2] in file.local for file in files)
 
 
-def is_waiting(database: Database) -> Callable[[], bool]:
+def is_waiting(database):
     """Returns whether the filled copy has waited for its indexes for 20 s."""
     now, since = database.sandbox.network.now, list[float]()
 
-    def is_due() -> bool:
+    def is_due():
         if database.is_filled and not since:
             since.append(now())
         return bool(since) and now() > since[0] + 20
@@ -383,9 +373,7 @@ def is_waiting(database: Database) -> Callable[[], bool]:
 
 @pytest.mark.parametrize("is_replaced", [True, False])
 @pytest.mark.in_ci
-def test_a_busy_document_stays_deleted(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, is_replaced: bool
-) -> None:
+def test_a_busy_document_stays_deleted(make_sandbox, monkeypatch, is_replaced):
     database = with_index_wait(make_sandbox, monkeypatch)
     act_once(database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
     if is_replaced:
@@ -401,8 +389,8 @@ def test_a_busy_document_stays_deleted(
 @pytest.mark.parametrize(("refusals", "code"), [(1, 0), (100, 3)])
 @pytest.mark.in_ci
 def test_a_copy_that_keeps_an_outdated_revision_begins_again(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, refusals: int, code: int
-) -> None:
+    make_sandbox, monkeypatch, refusals, code
+):
     """As if ``validate_doc_update`` refused our write, while the document is busy in each fill."""
     database, worn = with_index_wait(make_sandbox, monkeypatch), list[int]()
     monkeypatch.setattr(links, "LONGEST_LINK", 0)
@@ -434,9 +422,7 @@ def test_a_document_that_becomes_busy_during_a_long_fill_stays_deleted(make_sand
     assert database.send("GET", "d1")["reason"] == "deleted"
 
 
-def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(make_sandbox, monkeypatch):
     """As in a scale-down after a scale-up."""
     database = with_index_wait(make_sandbox, monkeypatch)
     sandbox = database.sandbox
@@ -449,9 +435,7 @@ def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(
 
 @pytest.mark.parametrize("has_fill_marker", [True, False])
 @pytest.mark.in_ci
-def test_clients_purge_and_update_between_two_runs(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, has_fill_marker: bool
-) -> None:
+def test_clients_purge_and_update_between_two_runs(make_sandbox, monkeypatch, has_fill_marker):
     """The purge makes the file start over.
 
     Without the fill marker, it could be an old copy with documents of its own.
@@ -475,12 +459,12 @@ def test_clients_purge_and_update_between_two_runs(
 # --- each move ends ---
 
 
-def test_a_move_ends_while_clients_keep_writing_local_documents(make_sandbox: Make) -> None:
+def test_a_move_ends_while_clients_keep_writing_local_documents(make_sandbox):
     """About twenty new checkpoints a second in one range, as from many replicating devices."""
     database, numbers, last = Database(make_sandbox, 3, documents=40), itertools.count(), [0.0]
     now = database.sandbox.network.now
 
-    def write(_pod: str, request: Request) -> None:
+    def write(_pod, request):
         is_naming = request.path.endswith("/_dbs/_bulk_docs")  # between the copy and the new map
         for _ in range(8 if is_naming else now() - last[0] >= 0.05):
             last[0] = now()
@@ -491,14 +475,14 @@ def test_a_move_ends_while_clients_keep_writing_local_documents(make_sandbox: Ma
     assert run(database.sandbox, *DRAIN, "--timeout=90s").code == 0
 
 
-def test_a_rebalance_ends_while_clients_create_databases(make_sandbox: Make) -> None:
+def test_a_rebalance_ends_while_clients_create_databases(make_sandbox):
     """CouchDB ignores zones, so there is always a new database that could be spread further."""
     sandbox, created = make_cluster(make_sandbox, 5), list[float]()
     place(sandbox, "abcab")
     now = sandbox.network.now
     clients_stop_at = now() + 480
 
-    def sign_up(_pod: str, _request: Request) -> None:
+    def sign_up(_pod, _request):
         if (created[-1] + 15 if created else 0) <= now() < clients_stop_at:
             created.append(now())
             sandbox.ask(FIRST, "PUT", f"/user{len(created)}")
@@ -508,14 +492,12 @@ def test_a_rebalance_ends_while_clients_create_databases(make_sandbox: Make) -> 
     assert now() < clients_stop_at
 
 
-def test_a_long_index_build_after_one_failed_request(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_long_index_build_after_one_failed_request(make_sandbox, monkeypatch):
     """The build takes ten minutes, and advances."""
     database, began, failed = with_index_wait(make_sandbox, monkeypatch), list[float](), [False]
     node, now = database.sandbox.node(FIRST), database.sandbox.network.now
 
-    def build(_pod: str, request: Request) -> Response | None:
+    def build(_pod, request):
         if request.path != "/_active_tasks" or not database.is_filled:
             return None
         began.append(now())
@@ -534,11 +516,11 @@ def test_a_long_index_build_after_one_failed_request(
     assert re.search(r"phase 1 of \d, building indexes: \d+ changes? left", ended.err)
 
 
-def test_the_disk_monitor_refuses_writes(make_sandbox: Make) -> None:
+def test_the_disk_monitor_refuses_writes(make_sandbox):
     sandbox = Database(make_sandbox, 3).sandbox
     rows = Response(201, [{"id": "any", "error": "insufficient_storage", "reason": "too full"}])
 
-    def refuse(pod: str, request: Request) -> Response | None:
+    def refuse(pod, request):
         return rows if pod != OLD and request.path.endswith("/_dbs/_bulk_docs") else None
 
     intercept(sandbox, refuse)
@@ -551,14 +533,12 @@ def test_the_disk_monitor_refuses_writes(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("liveness", ["/_up", "/"])
-def test_a_pod_is_not_ready_when_it_restarts(make_sandbox: Make, liveness: str) -> None:
+def test_a_pod_is_not_ready_when_it_restarts(make_sandbox, liveness):
     """Three probes must fail, 5 s apart. A liveness probe that fails would kill CouchDB."""
     sandbox, seen = Database(make_sandbox, 3).sandbox, dict[str, float]()
     sandbox.edit_container(readinessProbe=READY, livenessProbe={"httpGet": {"path": liveness}})
 
-    def note(
-        _pod: str, request: Request, proceed: Callable[[], Response | Wire]
-    ) -> Response | Wire:
+    def note(_pod, request, proceed):
         seen.setdefault(request.path.rpartition("/")[2], sandbox.network.now())
         return proceed()
 

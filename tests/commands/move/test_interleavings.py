@@ -9,7 +9,7 @@ import re
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -58,7 +58,7 @@ class Database:
     phase: int = -1
     revisions: dict[str, str] = field(default_factory=dict)
 
-    def create(self) -> None:
+    def create(self):
         docs = [{"_id": f"d{number}"} for number in range(self.documents)]
         rows = self.send("POST", "/_bulk_docs", {"docs": docs}).json()
         self.revisions = {row["id"]: row["rev"] for row in rows}
@@ -66,7 +66,7 @@ class Database:
             self.send("PUT", "/_design/strict", {"validate_doc_update": REFUSE})
         self.send("PUT", "/_local/old", {})
 
-    def send(self, method: str, path: str, body: object = None) -> requests.Response:
+    def send(self, method, path, body=None):
         """Repeats a request until it is acknowledged. A repeated one can find its own effect."""
         allowed, refusals = {200, 201, 202}, list[str]()
         for number in range(300):
@@ -88,34 +88,34 @@ class Database:
 # --- actions: each returns what must be true in the end ---
 
 
-def edit(database: Database) -> Expected:
+def edit(database):
     database.send("PUT", "/d0", {"_rev": database.revisions["d0"], "new": True})
     return {"/d0": {"new": True}}
 
 
-def delete(database: Database) -> Expected:
+def delete(database):
     database.send("DELETE", f"/d0?rev={database.revisions['d0']}")
     return {"/d0": 404}
 
 
-def purge(database: Database) -> Expected:
+def purge(database):
     database.send("POST", "/_purge", {"d0": [database.revisions["d0"]]})
     return {"/d0": 404}
 
 
-def create_conflict(database: Database) -> Expected:
+def create_conflict(database):
     other = {"_id": "d0", "_rev": f"1-{'f' * 32}"}
     database.send("POST", "/_bulk_docs", {"docs": [other], "new_edits": False})
     return {"/d0?conflicts=true": {**other, "_conflicts": [database.revisions["d0"]]}}
 
 
-def write_many(database: Database) -> Expected:
+def write_many(database):
     docs = [{"_id": f"new{number}"} for number in range(500)]
     database.send("POST", "/_bulk_docs", {"docs": docs})
     return {f"/{document['_id']}": document for document in docs[::50]}
 
 
-def upload_slowly(database: Database) -> Expected:
+def upload_slowly(database):
     seconds = random_for(database.name).uniform(1, 55)
     path = f"/{database.name}/slow/file"
     with suppress(OSError, IndexError):  # a killed node does not answer
@@ -124,60 +124,60 @@ def upload_slowly(database: Database) -> Expected:
     return {}
 
 
-def write_local(database: Database) -> Expected:
+def write_local(database):
     database.send("PUT", "/_local/new", {"new": True})
     return {"/_local/new": {"new": True}}
 
 
-def edit_local(database: Database) -> Expected:
+def edit_local(database):
     database.send("PUT", "/_local/old", {"new": True})  # this keeps its revision
     return {"/_local/old": {"new": True}}
 
 
-def delete_local(database: Database) -> Expected:
+def delete_local(database):
     database.send("DELETE", "/_local/old?rev=0-1")
     return {"/_local/old": 404}
 
 
-def change_security(database: Database) -> Expected:
+def change_security(database):
     security = {"members": {"names": ["ann"], "roles": []}}
     database.send("PUT", "/_security", security)
     return {"/_security": security}
 
 
-def change_limit(database: Database) -> Expected:
+def change_limit(database):
     database.send("PUT", "/_revs_limit", 7)
     return {"/_revs_limit": 7}
 
 
-def change_purge_limit(database: Database) -> Expected:
+def change_purge_limit(database):
     database.send("PUT", "/_purged_infos_limit", 5000)
     database.send("PUT", "/new", {})  # CouchDB saves the limit only with the next write
     return {"/_purged_infos_limit": 5000}
 
 
-def add_view(database: Database) -> Expected:
+def add_view(database):
     view = {"map": "function (doc) { emit(doc._id) }"}
     database.send("PUT", "/_design/by", {"views": {"id": view}})
     return {"/_design/by/_view/id?limit=0": {"total_rows": database.documents}}
 
 
-def compact(database: Database) -> Expected:
+def compact(database):
     with suppress(requests.RequestException):  # the node is being killed
         send_request(database.sandbox, "couchdb-0", f"/{database.name}/_compact", "POST", {})
     return {"/d0": {"_id": "d0"}}
 
 
-def delete_database(database: Database) -> Expected:
+def delete_database(database):
     database.send("DELETE", "")
     return {"": 404}
 
 
-def replace_database(database: Database) -> Expected:
+def replace_database(database):
     database.send("DELETE", "")
     time.sleep(1.1)  # the time in seconds is a part of the file names
 
-    def create() -> bool:
+    def create():
         """If one node reports a conflict, CouchDB answers 412 although the other nodes have created
         the database (src/fabric/src/fabric_db_create.erl). So this asks whether it is empty."""
         sandbox, path = database.sandbox, f"/{database.name}"
@@ -203,7 +203,7 @@ ACTIONS: tuple[Callable[[Database], Expected], ...] = (
 # --- the move ---
 
 
-def create_databases(sandbox: Sandbox) -> dict[str, Database]:
+def create_databases(sandbox):
     """Creates a database for each action and phase, with its only copy on the pod ``OLD``."""
     first = create_database_on(sandbox, {sandbox.nodes[OLD].name})
     path = "/_node/_local/_dbs"
@@ -226,11 +226,11 @@ def create_databases(sandbox: Sandbox) -> dict[str, Database]:
 
 
 @contextmanager
-def watch(sandbox: Sandbox, databases: Mapping[str, Database]) -> Iterator[None]:
+def watch(sandbox, databases):
     """Keeps the phase of each database up to date."""
     over = threading.Event()
 
-    def look() -> None:
+    def look():
         is_down = (
             sandbox.nodes[OLD].name not in ask(sandbox, "couchdb-2", "/_membership")["all_nodes"]
         )
@@ -248,7 +248,7 @@ def watch(sandbox: Sandbox, databases: Mapping[str, Database]) -> Iterator[None]
                 phase = (RESTARTING if is_down else NAMED) if OLD in pods else MOVED
             databases[name].phase = max(databases[name].phase, phase)
 
-    def work() -> None:
+    def work():
         while not over.wait(0.1):
             with suppress(requests.RequestException, AssertionError):  # a node is down
                 look()
@@ -270,26 +270,26 @@ class Drains:
     reach: Callable[[int], None]
     started: list[Running] = field(default_factory=list)
 
-    def start(self) -> Running:
+    def start(self):
         self.started.append(start(self.sandbox, "drain", f"--pod={OLD}"))
         return self.started[-1]
 
-    def find_warned(self) -> set[str]:
+    def find_warned(self):
         """Returns the databases that any run has named in a warning about purges."""
         text = "".join(process.read("err") for process in self.started)
         return set(re.findall(r"purge-\d", " ".join(re.findall("Documents were purged.*", text))))
 
 
-def complete(process: Running) -> None:
+def complete(process):
     ended = process.wait(900)
     ended.expect(0)
 
 
-def without_disruption(drains: Drains) -> None:
+def without_disruption(drains):
     complete(drains.start())
 
 
-def kill_command(drains: Drains) -> None:
+def kill_command(drains):
     for phase in range(len(PHASES)):
         process = drains.start()
         drains.reach(phase)
@@ -298,7 +298,7 @@ def kill_command(drains: Drains) -> None:
     complete(drains.start())
 
 
-def freeze_command(drains: Drains) -> None:
+def freeze_command(drains):
     """Another run completes the work meanwhile."""
     frozen = []
     for phase in range(2):
@@ -312,7 +312,7 @@ def freeze_command(drains: Drains) -> None:
         process.wait(900)
 
 
-def kill_nodes(drains: Drains) -> None:
+def kill_nodes(drains):
     process = drains.start()
     for phase, pod in ((FILLED, "couchdb-0"), (NAMED, OLD), (MOVED, "couchdb-1")):
         drains.reach(phase)
@@ -321,7 +321,7 @@ def kill_nodes(drains: Drains) -> None:
     complete(process)
 
 
-def find_wrong(database: Database, expected: Expected) -> list[str]:
+def find_wrong(database, expected):
     """Returns what is wrong on any node."""
     if not any(path in expected for path in ("", "/d1")):
         expected = {"/d1": {"_id": "d1"}, "/d4": {"_id": "d4"}, **expected}
@@ -343,10 +343,10 @@ def test_every_action_in_every_phase(real_sandbox: Make, disrupt: Callable[[Drai
     sandbox = form_cluster(real_sandbox(4))
     databases = create_databases(sandbox)
 
-    def reach(phase: int) -> None:
+    def reach(phase):
         wait_until(lambda: any(each.phase >= phase for each in databases.values()), 900)
 
-    def act(case: tuple[int, str]) -> Expected:
+    def act(case):
         number, name = case
         wait_until(lambda: databases[name].phase >= number % len(PHASES), 900)
         return ACTIONS[number // len(PHASES)](databases[name])

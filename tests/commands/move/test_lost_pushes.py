@@ -3,11 +3,9 @@
 import pytest
 
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
-from couchdiscover_sandbox.http import Request
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod, write
-from tests.support.setups.nodes import Make, intercept, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import intercept, put
 from tests.support.setups.situations import configure
 
 pytestmark = pytest.mark.slow
@@ -16,7 +14,7 @@ SOURCE, TARGET = "couchdb-0", "couchdb-1"
 DOCUMENTS, FILL_SECONDS = TINY_FILE_DOCUMENTS + 10, 600
 
 
-def before_a_long_fill(make: Make) -> Sandbox:
+def before_a_long_fill(make):
     sandbox = form_cluster(make(1))
     put(sandbox, SOURCE, "/large?q=1")
     write(sandbox, "large", range(DOCUMENTS))
@@ -28,15 +26,13 @@ def before_a_long_fill(make: Make) -> Sandbox:
 
 
 @pytest.mark.parametrize("seconds", [200, 400])
-def test_a_fill_continues_after_a_late_restart_of_its_target(
-    make_sandbox: Make, seconds: int
-) -> None:
+def test_a_fill_continues_after_a_late_restart_of_its_target(make_sandbox, seconds):
     """By then, two of the regular checks for stuck pushes take longer than the default timeout."""
     sandbox = before_a_long_fill(make_sandbox)
     now = sandbox.network.now
     events = [(now() + seconds, sandbox.stop), (now() + seconds + 20, sandbox.start)]
 
-    def restart_the_target(pod: str, _request: Request) -> None:
+    def restart_the_target(pod, _request):
         if events and pod != TARGET and now() > events[0][0]:
             events.pop(0)[1](TARGET)
 
@@ -47,7 +43,7 @@ def test_a_fill_continues_after_a_late_restart_of_its_target(
     assert sandbox.ask(TARGET, "GET", path)["doc_count"] == DOCUMENTS
 
 
-def test_a_fill_that_advances_is_not_started_again(make_sandbox: Make) -> None:
+def test_a_fill_that_advances_is_not_started_again(make_sandbox):
     sandbox = before_a_long_fill(make_sandbox)
     began = sandbox.network.now()
     requests = run(sandbox, "rebalance").expect(0).requests

@@ -15,12 +15,10 @@ from couchdiscover.commands.move import observe
 from couchdiscover_sandbox.couchdb.documents import Document, edit
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.move_trouble import dies_when_copies_are_named
 from tests.support.setups.nodes import (
     DOCUMENTS,
-    Make,
     ask,
     count_documents,
     create_database_on,
@@ -42,12 +40,12 @@ pytestmark = pytest.mark.slow  # each takes seconds. test_clock.py has a drain f
 
 
 @pytest.fixture(params=[observe.TINY_FILE_DOCUMENTS, -1], ids=["small", "large"], autouse=True)
-def few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+def few(request, monkeypatch):
     """Runs each test twice: couchdiscover copies small files itself, and CouchDB the others."""
     monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", request.param)
 
 
-def holders(sandbox: Sandbox) -> set[str]:
+def holders(sandbox):
     """The pods that the shard map names. Each range must have three copies, all of them filled."""
     shards = ask(sandbox, "couchdb-0", "/orders/_shards")["shards"]
     documents = count_documents(sandbox, "orders")
@@ -59,7 +57,7 @@ def holders(sandbox: Sandbox) -> set[str]:
     return {pods[name] for names in shards.values() for name in names}
 
 
-def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> None:
+def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "check").problems == {"nodes_empty": "info"}
     planned = run(sandbox, "rebalance", "--dry-run")
@@ -87,7 +85,7 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox: Make) -> No
     assert run(sandbox).steps == []
 
 
-def test_the_log_says_how_much_is_left(make_sandbox: Make) -> None:
+def test_the_log_says_how_much_is_left(make_sandbox):
     ended = run(grown(make_sandbox), "rebalance")
     lines = re.findall(
         r"Moving (\d+) shard copies \(\d+ kB\), phase \d of 3, (.*): .* left", ended.err
@@ -97,9 +95,7 @@ def test_the_log_says_how_much_is_left(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("pod", [None, "couchdb-3"])
-def test_a_pod_comes_back_with_the_volume_that_was_emptied(
-    make_sandbox: Make, pod: str | None
-) -> None:
+def test_a_pod_comes_back_with_the_volume_that_was_emptied(make_sandbox, pod):
     """The node still lists all members, but no member lists it, so ``run`` must add it again."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--replicas", "3").code == 0
@@ -115,7 +111,7 @@ def test_a_pod_comes_back_with_the_volume_that_was_emptied(
 
 
 @pytest.mark.parametrize("lost", [False, True])
-def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox: Make, lost: bool) -> None:
+def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox, lost):
     """Scaling up, draining and scaling down again repairs the cluster.
 
     That also works if the volume was deleted with the pod.
@@ -141,7 +137,7 @@ def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox: Make, lo
     assert holders(sandbox) == THREE
 
 
-def test_databases_get_the_copies_that_they_lack(make_sandbox: Make) -> None:
+def test_databases_get_the_copies_that_they_lack(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.scale(3)
@@ -149,7 +145,7 @@ def test_databases_get_the_copies_that_they_lack(make_sandbox: Make) -> None:
     assert holders(sandbox) == THREE
 
 
-def test_a_drain_can_be_taken_back(make_sandbox: Make) -> None:
+def test_a_drain_can_be_taken_back(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--pod", "couchdb-3").code == 0
     assert run(sandbox, "drain", "--cancel").code == 0
@@ -157,7 +153,7 @@ def test_a_drain_can_be_taken_back(make_sandbox: Make) -> None:
     assert holders(sandbox) > {"couchdb-3"}
 
 
-def test_it_is_safe_once_every_member_knows_it(make_sandbox: Make) -> None:
+def test_it_is_safe_once_every_member_knows_it(make_sandbox):
     """A drain succeeds only when every member has seen the node's ``decom`` flag.
 
     Until then, a member could place new databases on the drained node.
@@ -165,7 +161,7 @@ def test_it_is_safe_once_every_member_knows_it(make_sandbox: Make) -> None:
     sandbox = grown(make_sandbox)
     late = 0
 
-    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(pod, request, proceed):
         nonlocal late
         answer = proceed()
         if pod == "couchdb-1" and request.path.endswith("/_nodes/_all_docs") and late < 9:
@@ -180,7 +176,7 @@ def test_it_is_safe_once_every_member_knows_it(make_sandbox: Make) -> None:
     assert late == 9
 
 
-def test_former_copies_stay_where_their_deletion_would_be_told(make_sandbox: Make) -> None:
+def test_former_copies_stay_where_their_deletion_would_be_told(make_sandbox):
     sandbox = grown(make_sandbox)
     put(sandbox, "couchdb-0", "/_global_changes")
     ended = run(sandbox, "drain", "--pod", "couchdb-0")
@@ -192,7 +188,7 @@ def test_former_copies_stay_where_their_deletion_would_be_told(make_sandbox: Mak
     again.expect(0, written=set())
 
 
-def copied_by_hand(sandbox: Sandbox, pod: str, uuid: str) -> str:
+def copied_by_hand(sandbox, pod, uuid):
     """Somebody has copied a file to another node, and then both were written to. Returns its
     path."""
     name = create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})
@@ -208,9 +204,7 @@ def copied_by_hand(sandbox: Sandbox, pod: str, uuid: str) -> str:
 
 
 @pytest.mark.parametrize("uuid", ["", "f" * 32])
-def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(
-    make_sandbox: Make, uuid: str
-) -> None:
+def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(make_sandbox, uuid):
     sandbox = grown(make_sandbox)
     path = copied_by_hand(sandbox, "couchdb-3", uuid)
     ended = run(sandbox, "drain", "--replicas", "3")
@@ -220,7 +214,7 @@ def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(
     assert path in str(ended.json["warnings"])
 
 
-def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox: Make) -> None:
+def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox):
     sandbox = grown(make_sandbox)
     path = copied_by_hand(sandbox, "couchdb-1", "f" * 32)
     for pod in sandbox.pods:
@@ -230,9 +224,7 @@ def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox: Make)
     assert path in sandbox.node("couchdb-1").volume.shards
 
 
-def test_old_files_stay_until_their_node_was_restarted(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_old_files_stay_until_their_node_was_restarted(make_sandbox, monkeypatch):
     """Until the restart, a request could still write to them. Only large files are mentioned."""
     sandbox = grown(make_sandbox)
     pretend_uptime(sandbox, THREE)  # a lower uptime shows the restart
@@ -256,7 +248,7 @@ def test_old_files_stay_until_their_node_was_restarted(
     assert holders(sandbox) > {"couchdb-3"}
 
 
-def test_a_deletion_that_comes_too_late_is_refused(make_sandbox: Make) -> None:
+def test_a_deletion_that_comes_too_late_is_refused(make_sandbox):
     """The command was paused right before it, so another run could have used the file
     again."""
     sandbox = grown(make_sandbox)
@@ -268,7 +260,7 @@ def test_a_deletion_that_comes_too_late_is_refused(make_sandbox: Make) -> None:
     form_cluster(sandbox)
     late = list[tuple[str, Request]]()
 
-    def hold(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def hold(pod, request, proceed):
         if request.method == "DELETE" and "shards" in request.path:
             late.append((pod, request))
             return Wire(reset=True)
@@ -282,7 +274,7 @@ def test_a_deletion_that_comes_too_late_is_refused(make_sandbox: Make) -> None:
     assert {answer.status for answer in answers if isinstance(answer, Response)} == {401}
 
 
-def test_to_take_one_drain_back_moves_nothing(make_sandbox: Make) -> None:
+def test_to_take_one_drain_back_moves_nothing(make_sandbox):
     sandbox = grown(make_sandbox)
     for pod in ("couchdb-2", "couchdb-3"):
         path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
@@ -293,12 +285,12 @@ def test_to_take_one_drain_back_moves_nothing(make_sandbox: Make) -> None:
     assert holders(sandbox) == THREE
 
 
-def test_a_database_deleted_during_a_drain_leaves_no_files(make_sandbox: Make) -> None:
+def test_a_database_deleted_during_a_drain_leaves_no_files(make_sandbox):
     """An internal replication from the new copy can create the deleted source file again."""
     sandbox = grown(make_sandbox)
     create_documents(sandbox, "couchdb-0", "more")
 
-    def delete() -> None:
+    def delete():
         shards = sandbox.node("couchdb-0").volume.shards
         files = {path: file for path, file in shards.items() if "/more." in path}
         ask(sandbox, "couchdb-0", "/more", "DELETE")
@@ -315,7 +307,7 @@ def test_a_database_deleted_during_a_drain_leaves_no_files(make_sandbox: Make) -
         assert not [path for path in sandbox.node(pod).volume.shards if "/more." in path], pod
 
 
-def test_a_database_recreated_during_a_drain_is_kept(make_sandbox: Make) -> None:
+def test_a_database_recreated_during_a_drain_is_kept(make_sandbox):
     """Its deletion conflicts with a change of its shard map, which is deleted, too. The new
     database with the same name stays."""
     sandbox = grown(make_sandbox)
@@ -326,7 +318,7 @@ def test_a_database_recreated_during_a_drain_is_kept(make_sandbox: Make) -> None
     deletion = edit(known, "more", {}, known.winner.name, deleted=True)
     state = "old"
 
-    def delete_and_replace(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def delete_and_replace(_, request, proceed):
         nonlocal state
         if state == "deleted":
             state = "new"
@@ -351,7 +343,7 @@ def test_a_database_recreated_during_a_drain_is_kept(make_sandbox: Make) -> None
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == 1
 
 
-def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox: Make) -> None:
+def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox):
     """That leaves a deleted revision of the map. It does not mean that the database was deleted."""
     sandbox = grown(make_sandbox)
     create_documents(sandbox, "couchdb-0", "more")
@@ -362,7 +354,7 @@ def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox: Ma
     deletion = edit(edited, "more", {}, edited.winner.name, deleted=True)
     merged = False
 
-    def merge(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def merge(_, request, proceed):
         nonlocal merged
         answer = proceed()
         if b'"_id": "more"' in request.body and not merged:
@@ -377,7 +369,7 @@ def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox: Ma
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == DOCUMENTS
 
 
-def test_what_was_interrupted_is_left_to_do(make_sandbox: Make) -> None:
+def test_what_was_interrupted_is_left_to_do(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "rebalance").code == 0
     dies_when_copies_are_named(sandbox)
@@ -389,7 +381,7 @@ def test_what_was_interrupted_is_left_to_do(make_sandbox: Make) -> None:
     assert run(sandbox, "drain", "--replicas", "3").code == 0
 
 
-def test_finish_a_move_whose_source_is_gone(make_sandbox: Make) -> None:
+def test_finish_a_move_whose_source_is_gone(make_sandbox):
     """The StatefulSet was scaled down before an interrupted drain had ended."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "rebalance").code == 0
@@ -405,7 +397,7 @@ def test_finish_a_move_whose_source_is_gone(make_sandbox: Make) -> None:
     assert holders(sandbox) == THREE
 
 
-def test_a_node_that_somebody_has_emptied_meanwhile_stays_so(make_sandbox: Make) -> None:
+def test_a_node_that_somebody_has_emptied_meanwhile_stays_so(make_sandbox):
     """Another run drains the node between our first observation and our first write."""
     sandbox = grown(make_sandbox)
     path = f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}"
@@ -416,9 +408,7 @@ def test_a_node_that_somebody_has_emptied_meanwhile_stays_so(make_sandbox: Make)
     assert holders(sandbox) == THREE
 
 
-def test_where_copies_are_stuck_is_said_in_time(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_where_copies_are_stuck_is_said_in_time(make_sandbox, monkeypatch):
     """The timeout names the pod whose copies make no progress, as on a full disk.
 
     It must not name only the other member, which was down at first.
@@ -437,13 +427,13 @@ def test_where_copies_are_stuck_is_said_in_time(
     assert max(map(float.__sub__, signs[1:], signs)) < 10, "another one might have begun"
 
 
-def test_a_password_that_was_changed_is_not_tried_for_each_file(make_sandbox: Make) -> None:
+def test_a_password_that_was_changed_is_not_tried_for_each_file(make_sandbox):
     sandbox = grown(make_sandbox)
     refused = Counter[str]()
     for number in range(15):
         put(sandbox, "couchdb-0", f"/more-{number}")
 
-    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(pod, request, proceed):
         if "shards/" in request.path:
             for each in sandbox.pods:
                 sandbox.node(each).config.set("admins", "admin", "another", persist=True)
@@ -457,7 +447,7 @@ def test_a_password_that_was_changed_is_not_tried_for_each_file(make_sandbox: Ma
     assert max(refused.values()) <= 6
 
 
-def test_new_copies_remember_as_many_purges(make_sandbox: Make) -> None:
+def test_new_copies_remember_as_many_purges(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
     names = ["orders", *(f"more-{number}" for number in range(5))]
@@ -470,10 +460,10 @@ def test_new_copies_remember_as_many_purges(make_sandbox: Make) -> None:
         assert ask(sandbox, "couchdb-0", f"/{name}/_purged_infos_limit") == 5000
 
 
-def test_another_node_has_its_address_by_now(make_sandbox: Make) -> None:
+def test_another_node_has_its_address_by_now(make_sandbox):
     sandbox = grown(make_sandbox)
 
-    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(pod, request, proceed):
         moved = pod == "couchdb-0" and request.method == "DELETE"
         return sandbox.node("couchdb-1").handle(request) if moved else proceed()
 
@@ -482,13 +472,13 @@ def test_another_node_has_its_address_by_now(make_sandbox: Make) -> None:
     assert holders(sandbox) == {"couchdb-1", "couchdb-2", "couchdb-3"}
 
 
-def test_waits_for_requests_are_progress(make_sandbox: Make) -> None:
+def test_waits_for_requests_are_progress(make_sandbox):
     """The waits for old requests take longer than the timeout, which must not end the run."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--pod", "couchdb-0", "--timeout", "10s").code == 0
 
 
-def conflict(sandbox: Sandbox) -> None:
+def conflict(sandbox):
     """Two members change a map while they do not see each other."""
     separate(sandbox, "couchdb-1")
     for pod in ("couchdb-0", "couchdb-1"):
@@ -498,20 +488,20 @@ def conflict(sandbox: Sandbox) -> None:
     sandbox.network.skip(60)
 
 
-def configure(pod: str, setting: str, value: str) -> Callable[[Sandbox], None]:
+def configure(pod, setting, value):
     return lambda sandbox: put(sandbox, pod, f"/_node/_local/_config/{setting}", value)
 
 
-def unknown_file(sandbox: Sandbox) -> None:
+def unknown_file(sandbox):
     sandbox.node("couchdb-3").volume.shards["shards/00000000-ffffffff/secret.1700000000"] = (
         sandbox.node("couchdb-0").volume.dbs.copy()
     )
 
 
-def local_database(sandbox: Sandbox) -> None:
+def local_database(sandbox):
     """One that is not sharded, as CouchDB 1.x made them."""
 
-    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(pod, request, proceed):
         answer = proceed()
         if isinstance(answer, Response) and (pod, request.path) == (
             "couchdb-3",
@@ -548,7 +538,7 @@ REFUSED: dict[str, tuple[str, int, Callable[[Sandbox], object]]] = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_is_refused_writes_nothing(make_sandbox: Make, name: str) -> None:
+def test_what_is_refused_writes_nothing(make_sandbox, name):
     words, code, happens = REFUSED[name]
     sandbox = grown(make_sandbox)
     happens(sandbox)
@@ -557,13 +547,13 @@ def test_what_is_refused_writes_nothing(make_sandbox: Make, name: str) -> None:
     assert ended.changed == set()
 
 
-def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox: Make) -> None:
+def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox):
     """The deadline cuts the second observation short. The first one must not confirm itself."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--replicas", "3").code == 0
     observations = 0
 
-    def slow_down(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def slow_down(pod, request, proceed):
         nonlocal observations
         observations += pod == "couchdb-0" and request.path == "/_membership"
         if observations > 1:
@@ -577,7 +567,7 @@ def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox: Make) 
     assert observations > 1
 
 
-def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox: Make) -> None:
+def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox):
     """We write the ``decom`` flag to one node, and CouchDB replicates it to the others.
 
     A slow replication must not be mistaken for a write that had no effect.
@@ -585,7 +575,7 @@ def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox: Make) -> No
     sandbox = grown(make_sandbox)
     answers = 0
 
-    def forget(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def forget(pod, request, proceed):
         nonlocal answers
         answer = proceed()
         if pod == "couchdb-1" and request.path.endswith("/_nodes/_all_docs") and answers < 40:
@@ -602,17 +592,17 @@ def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox: Make) -> No
     assert ended.step_kinds.count("cordon_node") == 1
 
 
-def test_a_joining_node_brings_the_deletion_of_its_own_users(make_sandbox: Make) -> None:
+def test_a_joining_node_brings_the_deletion_of_its_own_users(make_sandbox):
     """``run`` has deleted the new node's empty ``_users``, not that of the cluster."""
     sandbox, shard_map = grown(make_sandbox), {"by_range": {"00000000-ffffffff": ["x@joining"]}}
     own = edit(None, "_users", shard_map, None)
     deletion = edit(own, "_users", {}, own.winner.name, deleted=True)
 
-    def replicate() -> None:
+    def replicate():
         for pod in sandbox.pods:
             sandbox.node(pod).volume.dbs.merge(deletion)
 
-    def join(_: str, request: Request) -> None:
+    def join(_, request):
         if b'"_users"' in request.body and request.path.endswith("/_bulk_docs"):
             sandbox.network.later(0.5, replicate)
 
@@ -621,7 +611,7 @@ def test_a_joining_node_brings_the_deletion_of_its_own_users(make_sandbox: Make)
     assert "db_name" in ask(sandbox, "couchdb-1", "/_users")
 
 
-def test_a_replication_without_a_database_is_running(make_sandbox: Make) -> None:
+def test_a_replication_without_a_database_is_running(make_sandbox):
     """CouchDB lists replications of ``POST /_replicate`` like this."""
     sandbox = grown(make_sandbox)
     put(sandbox, "couchdb-0", "/orders/_design/v", {"views": {"a": {"map": "function(d){}"}}})
@@ -632,14 +622,14 @@ def test_a_replication_without_a_database_is_running(make_sandbox: Make) -> None
     assert "/_active_tasks" in [request.path for request in ended.requests]
 
 
-def test_a_split_begins_during_the_wait_for_requests(make_sandbox: Make) -> None:
+def test_a_split_begins_during_the_wait_for_requests(make_sandbox):
     """The job could later write its new ranges on the drained node into the shard map."""
     sandbox = grown(make_sandbox)
     file = next(path for path in sandbox.node("couchdb-0").volume.shards if "/orders." in path)
     jobs = Response(200, {"jobs": [{"id": "1", "source": file, "job_state": "running"}]})
     begins_at = sandbox.network.now() + 40
 
-    def split(_: str, request: Request) -> Response | None:
+    def split(_, request):
         has_begun = sandbox.network.now() > begins_at
         return jobs if has_begun and request.path == "/_reshard/jobs" else None
 
@@ -650,13 +640,13 @@ def test_a_split_begins_during_the_wait_for_requests(make_sandbox: Make) -> None
     assert "splitting the shards of orders" in ended.last_line
 
 
-def test_the_last_edit_fails_once(make_sandbox: Make) -> None:
+def test_the_last_edit_fails_once(make_sandbox):
     """Then the wait for requests begins again, which takes longer than the timeout."""
     sandbox = grown(make_sandbox)
     failures = [Response(500, {"error": "timeout", "reason": "once"})]
     fails_from = sandbox.network.now() + 50
 
-    def fail(_: str, request: Request) -> Response | None:
+    def fail(_, request):
         is_late_edit = sandbox.network.now() > fails_from and "_dbs/_bulk_docs" in request.path
         return failures.pop() if is_late_edit and failures else None
 
@@ -665,9 +655,7 @@ def test_the_last_edit_fails_once(make_sandbox: Make) -> None:
     assert failures == []
 
 
-def test_progress_is_shown_before_all_copies_are_filled(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_progress_is_shown_before_all_copies_are_filled(make_sandbox, monkeypatch):
     """The copies for one of two new nodes do not arrive."""
     monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     sandbox = form_cluster(make_sandbox(3))

@@ -5,17 +5,14 @@ node name in a shard map (``REDIRECTS``). Before 3.4, users' replications also d
 change of the shard map (``REPLICATIONS_FOLLOW_MAPS``).
 """
 
-from collections.abc import Callable
-
 import pytest
 
 from couchdiscover.commands.move import observe
 from couchdiscover.couch.shards import PLACEHOLDER_SUFFIX
 from couchdiscover_sandbox.couchdb.volume import checkpoint_id
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, ask, intercept, put
-from tests.support.setups.sandbox import Sandbox
 
 pytestmark = pytest.mark.slow
 
@@ -23,12 +20,12 @@ OLD = "3.3.3"
 
 
 @pytest.fixture(autouse=True)
-def large_files(monkeypatch: pytest.MonkeyPatch) -> None:
+def large_files(monkeypatch):
     """Lets CouchDB push all files."""
     monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
 
 
-def grown(make: Make, nodes: int, query: str, version: str = OLD) -> Sandbox:
+def grown(make, nodes, query, version=OLD):
     """Returns a cluster with data, and two nodes that joined later."""
     sandbox = form_cluster(make(nodes, version=version))
     put(sandbox, "couchdb-0", f"/orders?{query}")
@@ -38,7 +35,7 @@ def grown(make: Make, nodes: int, query: str, version: str = OLD) -> Sandbox:
     return form_cluster(sandbox)
 
 
-def pushes_to_placeholders(sandbox: Sandbox) -> dict[str, bool]:
+def pushes_to_placeholders(sandbox):
     """Returns each push that ``_sync_shards`` would start to a placeholder of ``orders``, and
     whether it would succeed without creating a file that no move wants."""
     nodes = {sandbox.nodes[pod].name: sandbox.node(pod) for pod in sandbox.pods}
@@ -62,11 +59,11 @@ def pushes_to_placeholders(sandbox: Sandbox) -> dict[str, bool]:
     return pushes
 
 
-def watch_pushes(sandbox: Sandbox, is_due: Callable[[Request], bool]) -> dict[str, bool]:
+def watch_pushes(sandbox, is_due):
     """Collects ``pushes_to_placeholders`` before some requests."""
     pushes = dict[str, bool]()
 
-    def watch(_: str, request: Request) -> None:
+    def watch(_, request):
         if is_due(request):
             with sandbox.network.lock:
                 pushes.update(pushes_to_placeholders(sandbox))
@@ -75,15 +72,15 @@ def watch_pushes(sandbox: Sandbox, is_due: Callable[[Request], bool]) -> dict[st
     return pushes
 
 
-def is_sync(request: Request) -> bool:
+def is_sync(request):
     return request.path == "/orders/_sync_shards"
 
 
-def edits_map(request: Request) -> bool:
+def edits_map(request):
     return request.path.endswith("/_dbs/_bulk_docs") and b'"orders"' in request.body
 
 
-def files_and_copies(sandbox: Sandbox) -> tuple[set[tuple[str, str]], set[tuple[str, str]]]:
+def files_and_copies(sandbox):
     nodes = [sandbox.node(pod) for pod in sandbox.pods]
     return {(node.name, path) for node in nodes for path in node.volume.shards}, {
         (name, shards.path(range_))
@@ -94,9 +91,7 @@ def files_and_copies(sandbox: Sandbox) -> tuple[set[tuple[str, str]], set[tuple[
 
 
 @pytest.mark.parametrize(("nodes", "query"), [(3, "q=8"), (1, "q=2")])
-def test_each_push_to_a_placeholder_is_redirected(
-    make_sandbox: Make, nodes: int, query: str
-) -> None:
+def test_each_push_to_a_placeholder_is_redirected(make_sandbox, nodes, query):
     sandbox = grown(make_sandbox, nodes, query)
     pushes = watch_pushes(sandbox, is_sync)
     assert run(sandbox, "rebalance").code == 0
@@ -104,7 +99,7 @@ def test_each_push_to_a_placeholder_is_redirected(
 
 
 @pytest.mark.parametrize("copies", [1, 2])
-def test_a_restarted_node_gets_its_redirects_again(make_sandbox: Make, copies: int) -> None:
+def test_a_restarted_node_gets_its_redirects_again(make_sandbox, copies):
     """The drain restarts a node. The range with the quorum's placeholder does not move."""
     sandbox = form_cluster(make_sandbox(4, version=OLD))
     put(sandbox, "couchdb-0", f"/orders?q=4&n={copies}")
@@ -119,10 +114,10 @@ def test_a_restarted_node_gets_its_redirects_again(make_sandbox: Make, copies: i
     assert files == before | after
 
 
-def test_a_repeated_run_redirects_the_placeholders_of_a_killed_fill(make_sandbox: Make) -> None:
+def test_a_repeated_run_redirects_the_placeholders_of_a_killed_fill(make_sandbox):
     sandbox = grown(make_sandbox, 3, "q=8")
 
-    def lose_answers(_: str, __: Request) -> Response | Wire | None:
+    def lose_answers(_, __):
         return Wire(reset=True) if pushes_to_placeholders(sandbox) else None
 
     intercept(sandbox, lose_answers)
@@ -134,9 +129,7 @@ def test_a_repeated_run_redirects_the_placeholders_of_a_killed_fill(make_sandbox
 
 
 @pytest.mark.parametrize(("version", "moves"), [(OLD, False), ("3.4.3", True)])
-def test_replications_of_an_old_release_do_not_move_for_balance(
-    make_sandbox: Make, version: str, moves: bool
-) -> None:
+def test_replications_of_an_old_release_do_not_move_for_balance(make_sandbox, version, moves):
     sandbox = form_cluster(make_sandbox(3, version=version))
     put(sandbox, "couchdb-0", "/team%2F_replicator?q=16")
     sandbox.scale(4)
@@ -144,7 +137,7 @@ def test_replications_of_an_old_release_do_not_move_for_balance(
     assert ("_replicator" in str(planned.json["steps"])) is moves
 
 
-def test_replications_get_more_copies_only_when_the_nodes_are_stable(make_sandbox: Make) -> None:
+def test_replications_get_more_copies_only_when_the_nodes_are_stable(make_sandbox):
     sandbox = form_cluster(make_sandbox(1, version=OLD))
     put(sandbox, "couchdb-0", "/_replicator/job", {})  # ``run`` adds copies to an empty one
     sandbox.scale(3)
@@ -157,8 +150,8 @@ def test_replications_get_more_copies_only_when_the_nodes_are_stable(make_sandbo
 
 
 def test_a_member_that_replication_does_not_reach_gets_the_shard_maps_directly(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    make_sandbox, monkeypatch
+):
     sandbox = grown(make_sandbox, 3, "q=4")
     monkeypatch.setattr(sandbox.node("couchdb-2").dbs, "absorb", lambda *_: set())
     monkeypatch.setattr(sandbox.network.replication, "ring", lambda _: None)

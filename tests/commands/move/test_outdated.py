@@ -8,7 +8,6 @@ client act at another moment at which the new copy is not in the shard map yet.
 import json
 import math
 import time
-from collections.abc import Callable
 
 import pytest
 
@@ -18,7 +17,7 @@ from couchdiscover.couch.answers import MOVES_KEY
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.documents import paths_by_pod, write
-from tests.support.setups.nodes import Make, ask, intercept, put
+from tests.support.setups.nodes import ask, intercept, put
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
@@ -39,7 +38,7 @@ ERROR = Response(500, {"error": "error", "reason": "of the test"})
 class Locks:
     """Two nodes with a small and a large database, and an empty third node that needs copies."""
 
-    def __init__(self, make: Make, *, is_tiny: bool = True) -> None:
+    def __init__(self, make, *, is_tiny=True):
         ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_batch_count": "1"}}
         self.sandbox = sandbox = form_cluster(make(2, ini=ini))
         configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -65,17 +64,17 @@ class Locks:
         self.deleted_at = math.inf
         self._filled_at = math.inf
 
-    def is_filled(self) -> bool:
+    def is_filled(self):
         return "_rev" in self.sandbox.ask(NEW, "GET", f"{self.file}/busy")
 
-    def is_settled(self) -> bool:
+    def is_settled(self):
         """Whether the simulated copy was filled a while ago, and the client has not acted yet."""
         now = self.sandbox.network.now()
         if self._filled_at == math.inf and self.is_filled():
             self._filled_at = now
         return self._filled_at + SETTLED_SECONDS <= now and self.deleted_at == math.inf
 
-    def update_often_and_delete(self) -> None:
+    def update_often_and_delete(self):
         send = self.sandbox.ask
         assert NEW not in str(send(OLD, "GET", "/locks/_shards")), "the client is too late"
         revision = send(OLD, "GET", "/locks/busy")["_rev"]
@@ -84,11 +83,11 @@ class Locks:
         assert send(OLD, "DELETE", f"/locks/busy?rev={revision}")["ok"]
         self.deleted_at = self.sandbox.network.now()
 
-    def rebalance(self, is_moment: Callable[[str, Request], bool], outage: float = 0) -> None:
+    def rebalance(self, is_moment, outage=0):
         """Moves the copies. The client acts at the first suitable request, and the new node is then
         unreachable for ``outage`` seconds."""
 
-        def act(pod: str, request: Request) -> Wire | None:
+        def act(pod, request):
             if self.is_settled() and is_moment(pod, request):
                 self.update_often_and_delete()
             is_out = 0 <= self.sandbox.network.now() - self.deleted_at < outage
@@ -97,7 +96,7 @@ class Locks:
         intercept(self.sandbox, act)
         run(self.sandbox, "rebalance").expect(0)
 
-    def assert_stays_deleted(self) -> None:
+    def assert_stays_deleted(self):
         sandbox = self.sandbox
         time.sleep(10) if sandbox.is_real else sandbox.network.skip(60)
         found = [sandbox.ask(pod, "GET", "/locks/busy?r=3") for pod in sandbox.pods]
@@ -105,15 +104,13 @@ class Locks:
         assert NEW in dict(paths_by_pod(sandbox, "locks"))
 
 
-def at_once(_pod: str, _request: Request) -> bool:
+def at_once(_pod, _request):
     return True
 
 
 @pytest.mark.moves
 @pytest.mark.parametrize("is_tiny", [True, False])
-def test_a_document_stays_deleted_while_its_copy_waits_for_a_larger_one(
-    newest_or_real: Make, is_tiny: bool
-) -> None:
+def test_a_document_stays_deleted_while_its_copy_waits_for_a_larger_one(newest_or_real, is_tiny):
     locks = Locks(newest_or_real, is_tiny=is_tiny)
     if locks.sandbox.is_real:
         moving = start(locks.sandbox, "rebalance")
@@ -128,9 +125,7 @@ def test_a_document_stays_deleted_while_its_copy_waits_for_a_larger_one(
 
 
 @pytest.mark.parametrize("is_tiny", [True, False])
-def test_a_document_stays_deleted_if_the_fill_is_repeated_after_a_failure(
-    make_sandbox: Make, is_tiny: bool
-) -> None:
+def test_a_document_stays_deleted_if_the_fill_is_repeated_after_a_failure(make_sandbox, is_tiny):
     """The tiny copy has no fill marker yet, so only this run knows where it has come from."""
     locks = Locks(make_sandbox, is_tiny=is_tiny)
     locks.rebalance(at_once, OUTAGE_SECONDS)
@@ -138,13 +133,11 @@ def test_a_document_stays_deleted_if_the_fill_is_repeated_after_a_failure(
 
 
 @pytest.mark.parametrize("outage", [0, OUTAGE_SECONDS])
-def test_a_document_stays_deleted_just_before_its_copy_enters_the_shard_map(
-    make_sandbox: Make, outage: float
-) -> None:
+def test_a_document_stays_deleted_just_before_its_copy_enters_the_shard_map(make_sandbox, outage):
     """The copy has been topped up, and is now getting its settings, which deletes its marker."""
     locks = Locks(make_sandbox, is_tiny=False)
 
-    def sets_the_limit(pod: str, request: Request) -> bool:
+    def sets_the_limit(pod, request):
         is_limit = "locks" in request.path and request.path.endswith("/_revs_limit")
         return pod == NEW and is_limit and request.body == b"%d" % REVS_LIMIT
 
@@ -152,14 +145,14 @@ def test_a_document_stays_deleted_just_before_its_copy_enters_the_shard_map(
     locks.assert_stays_deleted()
 
 
-def test_a_document_stays_deleted_if_a_stuck_push_is_started_again(make_sandbox: Make) -> None:
+def test_a_document_stays_deleted_if_a_stuck_push_is_started_again(make_sandbox):
     """The first push is lost after it has copied the document, but not the rest."""
     locks = Locks(make_sandbox, is_tiny=False)
     sandbox, replication = locks.sandbox, locks.sandbox.network.replication
     write(sandbox, "locks", range(5))
     replication.hold(sandbox.nodes[NEW].name, documents=2)
 
-    def lose_the_push(_pod: str, _request: Request) -> bool:
+    def lose_the_push(_pod, _request):
         replication._paused.clear()
         replication._queued.clear()
         replication.release(sandbox.nodes[NEW].name)
@@ -169,7 +162,7 @@ def test_a_document_stays_deleted_if_a_stuck_push_is_started_again(make_sandbox:
     locks.assert_stays_deleted()
 
 
-def test_a_repeated_fill_checks_a_tiny_file_that_waits_behind_others(make_sandbox: Make) -> None:
+def test_a_repeated_fill_checks_a_tiny_file_that_waits_behind_others(make_sandbox):
     """The client acts while the first batch of tiny files is being copied for the second time."""
     locks = Locks(make_sandbox)
     sandbox, failed = locks.sandbox, list[Request]()
@@ -178,7 +171,7 @@ def test_a_repeated_fill_checks_a_tiny_file_that_waits_behind_others(make_sandbo
     configure(sandbox, sandbox.pods, "cluster/n", "3")
     write(sandbox, "earlier", range(400))
 
-    def fail_and_then_act(_pod: str, request: Request) -> Response | None:
+    def fail_and_then_act(_pod, request):
         if not locks.is_settled():
             return None
         if not failed and "/_dbs/" in request.path:
@@ -195,13 +188,13 @@ def test_a_repeated_fill_checks_a_tiny_file_that_waits_behind_others(make_sandbo
 
 @pytest.mark.parametrize(("is_purged", "code"), [(True, 0), (False, 6)])
 def test_after_a_failed_map_edit_only_an_outdated_revision_blocks_the_move(
-    make_sandbox: Make, is_purged: bool, code: int
-) -> None:
+    make_sandbox, is_purged, code
+):
     """Clients could have written to the new copy, so the run must no longer purge it."""
     locks = Locks(make_sandbox, is_tiny=False)
     sandbox, failed = locks.sandbox, list[Request]()
 
-    def fail_the_edit(_pod: str, request: Request) -> Response | None:
+    def fail_the_edit(_pod, request):
         if failed or not request.path.endswith("/_dbs/_bulk_docs"):
             return None
         shard_maps = json.loads(request.body)["docs"]
@@ -225,14 +218,14 @@ def test_after_a_failed_map_edit_only_an_outdated_revision_blocks_the_move(
 
 @pytest.mark.parametrize("new_writes", [0, 2])
 def test_a_long_check_counts_as_progress_and_ends_although_clients_write(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, new_writes: int
-) -> None:
+    make_sandbox, monkeypatch, new_writes
+):
     """Small, slow pages stand for a source with very many recent changes."""
     monkeypatch.setattr("couchdiscover.commands.move.apply.outdated.REVISIONS_PAGE", 2)
     locks = Locks(make_sandbox, is_tiny=False)
     sandbox, pages = locks.sandbox, list[Request]()
 
-    def write_much(_pod: str, request: Request) -> None:
+    def write_much(_pod, request):
         if locks.is_settled():
             locks.update_often_and_delete()
             write(sandbox, "locks", range(120))
@@ -249,10 +242,10 @@ def test_a_long_check_counts_as_progress_and_ends_although_clients_write(
     locks.assert_stays_deleted()
 
 
-def test_a_source_may_change_before_its_target_has_a_file(make_sandbox: Make) -> None:
+def test_a_source_may_change_before_its_target_has_a_file(make_sandbox):
     locks = Locks(make_sandbox, is_tiny=False)
 
-    def write_before_the_push(_pod: str, request: Request) -> None:
+    def write_before_the_push(_pod, request):
         if request.path == "/locks/_purged_infos_limit" and not locks.is_filled():
             locks.sandbox.ask(OLD, "POST", "/locks", {})
 
@@ -260,13 +253,13 @@ def test_a_source_may_change_before_its_target_has_a_file(make_sandbox: Make) ->
     assert "Failed" not in run(locks.sandbox, "rebalance").expect(0).err
 
 
-def test_a_replaced_source_does_not_purge_what_only_the_target_has(make_sandbox: Make) -> None:
+def test_a_replaced_source_does_not_purge_what_only_the_target_has(make_sandbox):
     """The source's file has another UUID, and lacks the document that the target got from it."""
     locks = Locks(make_sandbox)
     sandbox = locks.sandbox
     purges = list[Request]()
 
-    def replace_the_sources(pod: str, request: Request) -> Response | None:
+    def replace_the_sources(pod, request):
         if request.path.endswith("/_purge"):
             purges.append(request)
         if locks.is_settled():
@@ -277,7 +270,7 @@ def test_a_replaced_source_does_not_purge_what_only_the_target_has(make_sandbox:
                 other = {"_id": "busy", "_rev": f"9-{'a' * 32}"}
                 body = {"docs": [other], "new_edits": False}
                 sandbox.ask(source, "POST", f"{locks.file}/_bulk_docs", body)
-        return None
+        return
 
     intercept(sandbox, replace_the_sources)
     assert "was replaced during its move" in run(sandbox, "rebalance").err

@@ -11,20 +11,19 @@ import pytest
 from couchdiscover.couch.answers import Failure
 from couchdiscover.engine.restarts import EXPECTED_SECONDS, OwnRestarts
 from couchdiscover.engine.verdicts import Wait
-from tests.support.running.processes import Result
 from tests.support.running.runs import call_after_requests, run
-from tests.support.setups.nodes import Make, put
+from tests.support.setups.nodes import put
 from tests.support.setups.scaling import with_data
 
 DRAIN = "drain", "--replicas=3"
 REFUSED = "connection refused"
 
 
-def phases_of(ended: Result) -> list[str]:
+def phases_of(ended):
     return re.findall(r"Phase (\d of \d): ", ended.err)
 
 
-def test_a_drain_numbers_its_two_waits_and_calls_its_restart_a_restart(make_sandbox: Make) -> None:
+def test_a_drain_numbers_its_two_waits_and_calls_its_restart_a_restart(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     assert phases_of(run(sandbox, *DRAIN, "--dry-run")) == []
     ended = run(sandbox, *DRAIN, "--log-level=INFO").expect(0)
@@ -37,7 +36,7 @@ def test_a_drain_numbers_its_two_waits_and_calls_its_restart_a_restart(make_sand
 
 
 @pytest.mark.slow
-def test_a_scale_up_has_three_phases_and_no_sentence_with_a_key(make_sandbox: Make) -> None:
+def test_a_scale_up_has_three_phases_and_no_sentence_with_a_key(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     put(sandbox, "couchdb-0", "/wide?q=16")
     ended = run(sandbox, "scale", "--replicas=5", "--log-level=INFO").expect(0)
@@ -49,9 +48,7 @@ def test_a_scale_up_has_three_phases_and_no_sentence_with_a_key(make_sandbox: Ma
 
 @pytest.mark.slow
 @pytest.mark.parametrize("timeout", ["30s", "80s"])
-def test_a_node_that_does_not_come_back_times_out_with_the_cause(
-    make_sandbox: Make, timeout: str
-) -> None:
+def test_a_node_that_does_not_come_back_times_out_with_the_cause(make_sandbox, timeout):
     sandbox = with_data(make_sandbox, 4)
     call_after_requests(sandbox, "/_restart", lambda: sandbox.stop("couchdb-3"), 0)
     ended = run(sandbox, *DRAIN, f"--timeout={timeout}", "--log-level=INFO").expect(4)
@@ -59,7 +56,7 @@ def test_a_node_that_does_not_come_back_times_out_with_the_cause(
     assert ("Waiting for couchdb-3 to answer: " in ended.err) == (timeout == "80s")
 
 
-def test_a_restart_explains_only_the_silence_of_its_own_node_and_only_for_a_while() -> None:
+def test_a_restart_explains_only_the_silence_of_its_own_node_and_only_for_a_while():
     seconds = 0.0
     restarts = OwnRestarts(lambda: seconds)
     restarts.note("couchdb-3")

@@ -5,16 +5,13 @@ response is lost, or if a part takes so long that its session expires.
 """
 
 import time
-from collections.abc import Callable
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Wire
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import of_copies, paths_by_pod
-from tests.support.setups.nodes import Make, ask, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, put
 from tests.support.setups.scaling import add_late_writes, assert_data_on, with_data
 from tests.support.setups.situations import configure
 
@@ -24,11 +21,11 @@ FIRST, THIRD = "couchdb-0", "couchdb-2"
 EVENTS = ["killed", "answer lost", "request lost", "slow"]
 
 
-def disturb(sandbox: Sandbox, event: str, is_part: Callable[[Request], bool]) -> list[int]:
+def disturb(sandbox, event, is_part):
     """Lets the event meet the second part. Returns the sizes of all parts so far."""
     sizes = list[int]()
 
-    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(_pod, request, proceed):
         if event == "killed" and len(sizes) >= 2:
             return Wire(reset=True)
         if not (request.path.endswith("/_bulk_docs") and is_part(request)):
@@ -48,21 +45,19 @@ def disturb(sandbox: Sandbox, event: str, is_part: Callable[[Request], bool]) ->
     return sizes
 
 
-def finish(sandbox: Sandbox, event: str, *words: str, pod: str | None = None) -> None:
+def finish(sandbox, event, *words, pod=None):
     if event == "killed":
         assert run(sandbox, *words, "--timeout=5s", pod=pod).code != 0
         sandbox.intercept = None
     run(sandbox, *words, pod=pod).expect(0)
 
 
-def limit_requests(sandbox: Sandbox, limit: int) -> None:
+def limit_requests(sandbox, limit):
     configure(sandbox, sandbox.pods, "chttpd/max_http_request_size", str(limit))
 
 
 @pytest.mark.parametrize("event", EVENTS)
-def test_a_refill_copies_local_documents_in_parts_within_the_request_limit(
-    make_sandbox: Make, event: str
-) -> None:
+def test_a_refill_copies_local_documents_in_parts_within_the_request_limit(make_sandbox, event):
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, FIRST, "/app?q=1")
     for number in range(40):
@@ -79,9 +74,7 @@ def test_a_refill_copies_local_documents_in_parts_within_the_request_limit(
 
 
 @pytest.mark.parametrize("event", EVENTS)
-def test_a_small_file_above_the_request_limit_is_copied_in_parts(
-    make_sandbox: Make, event: str
-) -> None:
+def test_a_small_file_above_the_request_limit_is_copied_in_parts(make_sandbox, event):
     sandbox = form_cluster(make_sandbox(1))
     put(sandbox, FIRST, "/app?q=1")
     for number in range(12):
@@ -95,9 +88,7 @@ def test_a_small_file_above_the_request_limit_is_copied_in_parts(
 
 
 @pytest.mark.parametrize("event", EVENTS)
-def test_late_writes_above_the_request_limit_are_saved_in_parts(
-    make_sandbox: Make, event: str
-) -> None:
+def test_late_writes_above_the_request_limit_are_saved_in_parts(make_sandbox, event):
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", "--replicas=3").expect(0)
     add_late_writes(sandbox, "couchdb-3", 60)
@@ -108,7 +99,7 @@ def test_late_writes_above_the_request_limit_are_saved_in_parts(
     assert_data_on(sandbox, 3, late_writes=60)
 
 
-def test_a_write_to_one_copy_reaches_the_others(newest_or_real: Make) -> None:
+def test_a_write_to_one_copy_reaches_the_others(newest_or_real):
     """A run that is killed between two parts of the late writes relies on this."""
     sandbox = form_cluster(newest_or_real(2))
     put(sandbox, FIRST, "/app?q=1")
@@ -121,7 +112,7 @@ def test_a_write_to_one_copy_reaches_the_others(newest_or_real: Make) -> None:
     assert [len(listing["rows"]) for listing in of_copies(sandbox, "app", "_all_docs")] == [2, 2]
 
 
-def pass_time(sandbox: Sandbox) -> None:
+def pass_time(sandbox):
     if sandbox.is_real:
         time.sleep(20)
     else:

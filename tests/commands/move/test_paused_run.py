@@ -15,17 +15,16 @@ import pytest
 from couchdiscover.commands.move.goals import CancelDrain
 from couchdiscover.commands.move.lease import LEASE_KEY, LEASE_SECONDS, LEASE_SECTION, Lease
 from couchdiscover.couch.answers import CouchFailure
-from couchdiscover.couch.shards import ShardFile
 from couchdiscover.couch.wire import Connection
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.lock import RENEWAL_CHECK_SECONDS
 from couchdiscover.errors import Incomplete
 from couchdiscover.net.deadline import Deadline
-from couchdiscover_sandbox.http import Request, Wire
+from couchdiscover_sandbox.http import Wire
 from tests.support.running.runs import run
 from tests.support.setups.documents import paths_by_pod
 from tests.support.setups.move_trouble import with_databases
-from tests.support.setups.nodes import Make, intercept
+from tests.support.setups.nodes import intercept
 from tests.support.setups.scaling import with_data
 from tests.support.setups.situations import configure
 from tests.support.stubs.observations import node, observation
@@ -40,27 +39,27 @@ PATIENCE = 0.3
 class LeaseNode:
     """Stores the lease, and can hold back its responses. It also serves as the run's clock."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.time = 100.0
         self.settings = dict[str, str]()
         self.is_asked, self.may_respond = threading.Event(), threading.Event()
 
-    def now(self) -> float:
+    def now(self):
         return self.time
 
-    def uptime(self) -> float:
+    def uptime(self):
         self.is_asked.set()
         assert self.may_respond.wait(60)
         return self.time
 
-    def config(self) -> dict[str, dict[str, str]]:
+    def config(self):
         return {LEASE_SECTION: self.settings}
 
-    def set_in_memory(self, _section: str, key: str, value: str) -> None:
+    def set_in_memory(self, _section, key, value):
         self.settings[key] = value
 
 
-def confirmed_lease(lease_node: Any, monkeypatch: pytest.MonkeyPatch) -> Lease:
+def confirmed_lease(lease_node, monkeypatch):
     session: Any = SimpleNamespace(
         runtime=SimpleNamespace(clock=lease_node), deadline=Deadline(0, lease_node)
     )
@@ -80,8 +79,8 @@ def confirmed_lease(lease_node: Any, monkeypatch: pytest.MonkeyPatch) -> Lease:
     ],
 )
 def test_a_thread_waits_for_the_renewal_only_if_the_lease_could_have_expired(
-    monkeypatch: pytest.MonkeyPatch, pause: float, second_thread_stops: bool
-) -> None:
+    monkeypatch, pause, second_thread_stops
+):
     lease_node = LeaseNode()
     lease = confirmed_lease(lease_node, monkeypatch)
     lease_node.time += pause
@@ -98,14 +97,12 @@ def test_a_thread_waits_for_the_renewal_only_if_the_lease_could_have_expired(
     assert isinstance(second.exception(), Incomplete) is second_thread_stops
 
 
-def test_a_run_does_not_trust_a_renewal_during_which_it_was_paused(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_run_does_not_trust_a_renewal_during_which_it_was_paused(monkeypatch):
     """It reads its own name before the pause, and overwrites the other run's name after it."""
     lease_node = LeaseNode()
     lease = confirmed_lease(lease_node, monkeypatch)
 
-    def write_late(_section: str, key: str, value: str) -> None:
+    def write_late(_section, key, value):
         lease_node.time += 3 * LEASE_SECONDS
         lease_node.settings[key] = value
 
@@ -120,22 +117,20 @@ def test_a_run_does_not_trust_a_renewal_during_which_it_was_paused(
 
 
 @pytest.mark.parametrize("renewal", ["succeeds", "fails"])
-def test_a_paused_run_writes_no_old_documents(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, renewal: str
-) -> None:
+def test_a_paused_run_writes_no_old_documents(make_sandbox, monkeypatch, renewal):
     """The run pauses between creating a tiny file and filling it, and another run takes over."""
     sandbox = with_databases(make_sandbox(1), "tiny")
     configure(sandbox, sandbox.pods, "cluster/n", "2")
     create_file, now, resumed_at = NodeWriter.create_file, sandbox.network.now, math.inf
 
-    def create_and_pause(writer: NodeWriter, file: ShardFile) -> None:
+    def create_and_pause(writer, file):
         nonlocal resumed_at
         create_file(writer, file)
         sandbox.network.skip(3 * LEASE_SECONDS)
         sandbox.ask(FIRST, "PUT", LEASE, "99999 another-run")
         resumed_at = now()
 
-    def fail_for_a_moment(pod: str, _request: Request) -> Wire | None:
+    def fail_for_a_moment(pod, _request):
         is_failing = pod == FIRST and renewal == "fails" and 0 <= now() - resumed_at < 1
         return Wire(reset=True) if is_failing else None
 
@@ -158,14 +153,14 @@ def test_a_paused_run_writes_no_old_documents(
     ],
 )
 def test_a_drain_that_cannot_renew_its_lease_only_returns_the_pod_to_the_service(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, last_write: str
-) -> None:
+    make_sandbox, monkeypatch, last_write
+):
     """The run pauses after its first write of one kind. From then on, only its renewals fail."""
     sandbox, send = with_data(make_sandbox, 4), Connection.send
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
     now, resumed_at, later_writes = sandbox.network.now, math.inf, list[str]()
 
-    def send_and_pause(connection: Connection, request: Any, *parser: Any) -> object:
+    def send_and_pause(connection, request, *parser):
         nonlocal resumed_at
         reply = send(connection, request, *parser)
         if request.is_write and last_write in request.path and resumed_at == math.inf:
@@ -173,7 +168,7 @@ def test_a_drain_that_cannot_renew_its_lease_only_returns_the_pod_to_the_service
             resumed_at = now()
         return reply
 
-    def fail_renewals(_pod: str, request: Request) -> Wire | None:
+    def fail_renewals(_pod, request):
         has_paused = now() >= resumed_at
         if has_paused and request.path == LEASE:
             return Wire(reset=True)

@@ -128,12 +128,8 @@ UNKNOWN_FORMAT_VERSION = 2
     ],
 )
 def test_the_remaining_stages_follow_from_time_and_uptime(
-    new_copy: NewCopy,
-    to_restart: frozenset[str],
-    seconds: float,
-    uptime: float,
-    stages: str,
-) -> None:
+    new_copy, to_restart, seconds, uptime, stages
+):
     shard_map = replace(database("orders", 0, 1), moving={RANGE: new_copy})
     seen = observation(*cluster(0, 1, 2, maps=[shard_map], uptime=uptime))
     left = continue_moves(seen, to_restart, seconds)
@@ -142,7 +138,7 @@ def test_the_remaining_stages_follow_from_time_and_uptime(
     )
 
 
-def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
+def test_a_shard_map_stores_a_move_with_names_and_a_version():
     document = edited_map_document({"_id": "orders"}, {RANGE: [name(0), name(1)]}, {RANGE: MOVING})
     assert document is not None
     fields = {
@@ -157,7 +153,7 @@ def test_a_shard_map_stores_a_move_with_names_and_a_version() -> None:
     assert shard_map_of(document).moving == {RANGE: MOVING}
 
 
-def test_a_move_in_an_unknown_format_removes_no_copy() -> None:
+def test_a_move_in_an_unknown_format_removes_no_copy():
     owners = {RANGE: (name(0), name(1))}
     document = edited_map_document({"_id": "orders"}, owners, {RANGE: MOVING})
     assert document is not None
@@ -165,7 +161,7 @@ def test_a_move_in_an_unknown_format_removes_no_copy() -> None:
     assert without_old_copies(shard_map_of(document)).by_range == owners
 
 
-def test_a_copy_stays_if_the_new_one_is_on_a_lost_node() -> None:
+def test_a_copy_stays_if_the_new_one_is_on_a_lost_node():
     """The other range has no running copy, so the lost node's name stays in the shard map."""
     low, high = "00000000-7fffffff", "80000000-ffffffff"
     by_range = {low: ("a@now", "lost"), high: ("lost",)}

@@ -6,7 +6,6 @@ bytes, and nothing at all when it is repeated.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
 from itertools import combinations
 
 import pytest
@@ -31,7 +30,7 @@ Maps = list[ShardMap]
 Sizes = dict[ShardFile, int]
 
 
-def placed(maps: Maps, found: Sequence[Move]) -> Maps:
+def placed(maps, found):
     """The maps after these moves. Each gives a copy to a node that has none of that range."""
     ranges = {each.database: {r: set(h) for r, h in each.by_range.items()} for each in maps}
     for move in found:
@@ -46,7 +45,7 @@ def placed(maps: Maps, found: Sequence[Move]) -> Maps:
     ]
 
 
-def rank(loads: Iterable[float], moved: float, tolerance: float) -> tuple[bool, float]:
+def rank(loads, moved, tolerance):
     """Whether nodes hold too much or too little, and what that and the bytes moved cost."""
     loads = [*loads]
     mean = sum(loads) / len(loads)
@@ -55,9 +54,7 @@ def rank(loads: Iterable[float], moved: float, tolerance: float) -> tuple[bool, 
     return over + under > NOTABLE_BYTES, moved + MOVED_PER_BALANCED_BYTE * max(over, under)
 
 
-def least(
-    maps: Maps, sizes: Sizes, staying: list[str], tolerance: float, rounds: int
-) -> tuple[bool, float]:
+def least(maps, sizes, staying, tolerance, rounds):
     """The best rank of all placements, by trying them all. A range gets at most ``rounds`` new
     copies, unless more of its nodes are emptied."""
     ways: dict[tuple[float, ...], float] = {(0.0,) * len(staying): 0.0}
@@ -80,7 +77,7 @@ def least(
 
 
 @st.composite
-def clusters(draw: st.DrawFn) -> tuple[Maps, Sizes, list[str], list[str]]:
+def clusters(draw):
     """Databases with up to two ranges, their sizes, and the nodes that stay and leave."""
     names = [f"n{at}" for at in range(draw(st.integers(2, 4)))]
     emptied = names[: draw(st.integers(0, len(names) - 1))]
@@ -101,9 +98,7 @@ def clusters(draw: st.DrawFn) -> tuple[Maps, Sizes, list[str], list[str]]:
 @settings(deadline=None, derandomize=True)
 # With round tolerances, a load can be on the bound, where only ``EMPTY_COPY`` decides.
 @given(clusters(), st.sampled_from([0.100_003, 0.300_007]))
-def test_few_bytes_are_moved_and_then_none(
-    cluster: tuple[Maps, Sizes, list[str], list[str]], tolerance: float
-) -> None:
+def test_few_bytes_are_moved_and_then_none(cluster, tolerance):
     maps, sizes, staying, emptied = cluster
     nodes = [*staying, *emptied]
     found = plan_moves(maps, sizes, nodes, Rules(emptied, tolerance=tolerance))
@@ -126,7 +121,7 @@ def test_few_bytes_are_moved_and_then_none(
     assert cost <= (2 if has_several_copies else 1.05) * best + 1
 
 
-def test_copies_that_are_lacking() -> None:
+def test_copies_that_are_lacking():
     """After a scale-up from one node."""
     maps = [ShardMap(f"d{at}", {"a": ("n0",), "b": ("n0",)}) for at in range(3)]
     found = plan_moves(maps, {}, ("n0", "n1", "n2"), Rules(copies=3, tolerance=0.1))
@@ -136,7 +131,7 @@ def test_copies_that_are_lacking() -> None:
     assert not any(move.removes_source for move in found)
 
 
-def test_a_copy_stays_in_its_zone() -> None:
+def test_a_copy_stays_in_its_zone():
     maps = [ShardMap("d", {"a": ("a1", "b1")})]
     zones = {"a1": "a", "a2": "a", "b1": "b", "b2": "b"}
     domains = Domains(zones=zones, placement={"a": 1, "b": 1})
@@ -144,7 +139,7 @@ def test_a_copy_stays_in_its_zone() -> None:
     assert [(move.source, move.target) for move in found] == [("b1", "b2")]
 
 
-def on_three_nodes(databases: int) -> Maps:
+def on_three_nodes(databases):
     owners = ("n0", "n1", "n2")
     return [ShardMap(f"d{at}", {"a": owners, "b": owners}) for at in range(databases)]
 
@@ -152,7 +147,7 @@ def on_three_nodes(databases: int) -> Maps:
 @pytest.mark.slow
 @pytest.mark.parametrize("databases", [3, 12, 13, 200])
 @pytest.mark.parametrize(("size", "rounds"), [(4, 1), (5, 1), (9, 2)])
-def test_the_fewest_rounds_up_and_down(databases: int, size: int, rounds: int) -> None:
+def test_the_fewest_rounds_up_and_down(databases, size, rounds):
     maps, names = on_three_nodes(databases), [f"n{at}" for at in range(size)]
     up = plan_moves(maps, {}, names, Rules(tolerance=0.2))
     assert len(rounds_of(up, frozenset())) == rounds
@@ -161,7 +156,7 @@ def test_the_fewest_rounds_up_and_down(databases: int, size: int, rounds: int) -
     assert size == 9 or len(rounds_of(down, frozenset(names[3:]))) == 1
 
 
-def test_planned_moves_stay_while_they_are_possible() -> None:
+def test_planned_moves_stay_while_they_are_possible():
     maps, names = on_three_nodes(1), [f"n{at}" for at in range(6)]
     planned = [Move(maps[0].file("a"), "n0", "n5", EMPTY_COPY)]
     assert plan_moves(maps, {}, names, Rules(["n0"]), planned)[0] == planned[0]
@@ -169,7 +164,7 @@ def test_planned_moves_stay_while_they_are_possible() -> None:
     assert sorted(move.target for move in found) == ["n3", "n4"]
 
 
-def test_a_planned_range_gets_no_further_move() -> None:
+def test_a_planned_range_gets_no_further_move():
     """A move back to the source would copy an outdated file into a copy that clients use."""
     maps, names = on_three_nodes(1), [f"n{at}" for at in range(4)]
     maps.append(ShardMap("large", {"a": ("n3",)}))
@@ -182,7 +177,7 @@ def test_a_planned_range_gets_no_further_move() -> None:
 @pytest.mark.slow
 @settings(deadline=None)
 @given(st.data())
-def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
+def test_no_move_narrows_the_spread(data):
     """After a rebalance, each range is in as many zones, and on as many machines, as possible."""
     machines = data.draw(st.lists(st.integers(0, 5), min_size=3, max_size=7))
     places = {
@@ -192,7 +187,7 @@ def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
     maps = [ShardMap(f"d{at}", {"a": data.draw(owners)}) for at in range(4)]
     rules = Rules(tolerance=0.2, domains=Domains(places))
 
-    def spread(names: Iterable[str]) -> tuple[int, int]:
+    def spread(names):
         own = [places[name] for name in names]
         return len({place.zone for place in own}), len({place.kubernetes_node for place in own})
 
@@ -206,7 +201,7 @@ def test_no_move_narrows_the_spread(data: st.DataObject) -> None:
 
 
 @pytest.mark.slow
-def test_a_plan_for_ten_thousand_databases_moves_nearly_the_minimum() -> None:
+def test_a_plan_for_ten_thousand_databases_moves_nearly_the_minimum():
     """The cluster grows from three nodes to five."""
     maps, sizes = many(10_000)
     found = plan_moves(maps, sizes, [f"n{at}" for at in range(5)], Rules(tolerance=0.1))

@@ -7,7 +7,6 @@ volume.
 
 import secrets
 import subprocess
-from collections.abc import Callable
 
 import pytest
 
@@ -17,14 +16,11 @@ from couchdiscover.couch.wire import Connection
 from couchdiscover.errors import Interrupted
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.couchdb.volume import File, has_hash
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Wire
 from couchdiscover_sandbox.real import RealNode
-from couchdiscover_sandbox.testbed import Proceed
-from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.move_trouble import NO_SPACE, fill_volume
 from tests.support.setups.nodes import (
-    Make,
     ask,
     create_database_on,
     create_documents,
@@ -32,7 +28,6 @@ from tests.support.setups.nodes import (
     put,
 )
 from tests.support.setups.orders import grown
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
 from tests.support.waiting import wait_until
 
@@ -42,41 +37,41 @@ LEASE = "/_node/_local/_config/couchdiscover/moving"
 CANCEL = "/_node/_local/_config/couchdiscover/cancel"
 
 
-def store(sandbox: Sandbox, key: str, value: str) -> None:
+def store(sandbox, key, value):
     """Does what another run would do to the lease."""
     sandbox.node("couchdb-0").config.set("couchdiscover", key, value, persist=False)
 
 
-def after(sandbox: Sandbox, seconds: float, act: Callable[[], object]) -> None:
+def after(sandbox, seconds, act):
     """Calls ``act`` once, at the first request after so many simulated seconds."""
     due, acts = sandbox.network.now() + seconds, [act]
 
-    def act_if_due(_: str, _request: Request) -> None:
+    def act_if_due(_, _request):
         if acts and sandbox.network.now() >= due:
             acts.pop()()
 
     intercept(sandbox, act_if_due)
 
 
-def is_released(sandbox: Sandbox) -> bool:
+def is_released(sandbox):
     return str(ask(sandbox, "couchdb-0", LEASE)).startswith("0 ")
 
 
-def renewals(ended: Result) -> list[float]:
+def renewals(ended):
     return [request.time for request in ended.requests if request.path == LEASE]
 
 
-def copies_on(sandbox: Sandbox, pod: str) -> bool:
+def copies_on(sandbox, pod):
     return sandbox.nodes[pod].name in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
 
 
 # --- the lease ---
 
 
-def test_the_lease_lasts_through_waits_and_slow_observations(make_sandbox: Make) -> None:
+def test_the_lease_lasts_through_waits_and_slow_observations(make_sandbox):
     sandbox = grown(make_sandbox)
 
-    def slow_down(pod: str, request: Request) -> None:
+    def slow_down(pod, request):
         if pod == "couchdb-1" and not request.is_write and "shards" not in request.path:
             sandbox.network.sleep(2.2)  # an observation takes longer than the lease lasts
 
@@ -89,7 +84,7 @@ def test_the_lease_lasts_through_waits_and_slow_observations(make_sandbox: Make)
     assert is_released(sandbox)
 
 
-def test_no_verdict_without_the_lease(make_sandbox: Make) -> None:
+def test_no_verdict_without_the_lease(make_sandbox):
     """Nothing is left to move, but the other run could be changing that."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--replicas=3").code == 0
@@ -101,7 +96,7 @@ def test_no_verdict_without_the_lease(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("other", ["999999 other", "0 other"], ids=["running", "ended"])
-def test_a_run_whose_lease_was_taken_ends(make_sandbox: Make, other: str) -> None:
+def test_a_run_whose_lease_was_taken_ends(make_sandbox, other):
     sandbox = grown(make_sandbox)
     after(sandbox, 30, lambda: store(sandbox, "moving", other))
     ended = run(sandbox, "drain", "--pod=couchdb-2")
@@ -110,15 +105,13 @@ def test_a_run_whose_lease_was_taken_ends(make_sandbox: Make, other: str) -> Non
     assert ask(sandbox, "couchdb-0", LEASE) == other
 
 
-def test_the_lease_is_taken_between_the_last_observation_and_the_verdict(
-    make_sandbox: Make,
-) -> None:
+def test_the_lease_is_taken_between_the_last_observation_and_the_verdict(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--replicas=3").code == 0
     total = [request.path for request in run(sandbox, "drain", "--replicas=3").requests]
     left = total.count("/_reshard/jobs")
 
-    def take(_: str, request: Request) -> None:
+    def take(_, request):
         nonlocal left
         left -= request.path == "/_reshard/jobs"
         if not left:
@@ -128,7 +121,7 @@ def test_the_lease_is_taken_between_the_last_observation_and_the_verdict(
     assert run(sandbox, "drain", "--replicas=3").code == 3
 
 
-def test_the_second_run_waits_as_long_for_old_requests(make_sandbox: Make) -> None:
+def test_the_second_run_waits_as_long_for_old_requests(make_sandbox):
     """It has seen the moves for some time, but another run could have changed them since."""
     sandbox = grown(make_sandbox)
     after(sandbox, 30, lambda: store(sandbox, "moving", "999999 other"))
@@ -141,7 +134,7 @@ def test_the_second_run_waits_as_long_for_old_requests(make_sandbox: Make) -> No
     assert min(edits) >= free_at + 60
 
 
-def test_the_lease_is_taken_again_after_its_node_has_restarted(make_sandbox: Make) -> None:
+def test_the_lease_is_taken_again_after_its_node_has_restarted(make_sandbox):
     sandbox = grown(make_sandbox)
     ended = run(sandbox, "drain", "--pod=couchdb-0")
     ended.expect(0)
@@ -154,10 +147,10 @@ def test_the_lease_is_taken_again_after_its_node_has_restarted(make_sandbox: Mak
     assert is_released(sandbox)
 
 
-def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox: Make) -> None:
+def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox):
     sandbox = grown(make_sandbox)
 
-    def interrupt() -> None:
+    def interrupt():
         raise Interrupted(15, "SIGTERM")
 
     after(sandbox, 30, interrupt)
@@ -171,7 +164,7 @@ def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox: Make) -
 
 
 @pytest.mark.parametrize(("pod", "code"), [("", 3), ("couchdb-2", 3), ("couchdb-3", 0)])
-def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox: Make, pod: str, code: int) -> None:
+def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox, pod, code):
     sandbox = grown(make_sandbox)
     store(sandbox, "moving", "999999 other")
     words = ["drain", "--cancel", *([f"--pod={pod}"] if pod else [])]
@@ -188,7 +181,7 @@ def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox: Make, pod: str, code: 
 
 
 @pytest.mark.moves
-def test_a_cancel_during_a_drain(real_sandbox: Make) -> None:
+def test_a_cancel_during_a_drain(real_sandbox):
     sandbox = grown(real_sandbox)
     drain = start(sandbox, "drain", "--pod=couchdb-2")
     wait_until(lambda: "could still run" in drain.read("err"), 300)
@@ -203,9 +196,7 @@ def test_a_cancel_during_a_drain(real_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("case", ["large", "small", "_global_changes", "an older file"])
-def test_a_full_volume_stops_the_move(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, case: str
-) -> None:
+def test_a_full_volume_stops_the_move(make_sandbox, monkeypatch, case):
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     if case == "_global_changes":
@@ -231,7 +222,7 @@ def test_a_full_volume_stops_the_move(
 
 
 @pytest.mark.moves
-def test_a_full_volume_of_a_real_node(real_sandbox: Make) -> None:
+def test_a_full_volume_of_a_real_node(real_sandbox):
     """Its pod does not edit the shard maps, so it cannot store their last change at first."""
     sandbox = real_sandbox(4, running=False)
     node = sandbox.nodes["couchdb-3"]
@@ -257,11 +248,11 @@ def test_a_full_volume_of_a_real_node(real_sandbox: Make) -> None:
         subprocess.run(["umount", "--lazy", data], check=False)
 
 
-def test_named_copies_stay_on_a_full_volume(make_sandbox: Make) -> None:
+def test_named_copies_stay_on_a_full_volume(make_sandbox):
     sandbox = grown(make_sandbox)
     files = sandbox.node("couchdb-3").volume.shards
 
-    def fail_once_named(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def fail_once_named(pod, request, proceed):
         if pod == "couchdb-3" and request.path.endswith("/_dbs/_revs_limit"):
             return NO_SPACE
         answer = proceed()
@@ -277,7 +268,7 @@ def test_named_copies_stay_on_a_full_volume(make_sandbox: Make) -> None:
 # --- each command does and says what its name promises ---
 
 
-def test_only_a_drain_of_a_pod_empties_it(make_sandbox: Make) -> None:
+def test_only_a_drain_of_a_pod_empties_it(make_sandbox):
     sandbox = grown(make_sandbox)
     sandbox.scale(5)
     form_cluster(sandbox)
@@ -298,7 +289,7 @@ def test_only_a_drain_of_a_pod_empties_it(make_sandbox: Make) -> None:
         assert all(sandbox.nodes["couchdb-0"].name in names for names in shards.values())
 
 
-def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
+def test_only_a_drain_finishes_a_drain(make_sandbox):
     """Finishing needs a restart of the pod, so other commands only say which drain to repeat."""
     sandbox = grown(make_sandbox)
     after(sandbox, 30, lambda: store(sandbox, "cancel", "now"))
@@ -311,7 +302,7 @@ def test_only_a_drain_finishes_a_drain(make_sandbox: Make) -> None:
     ended.expect(0, step_kinds=["uncordon_node", "finish_move"])
 
 
-def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox: Make) -> None:
+def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox):
     """The new copy has missed a write before it was named, and the old one during a restart."""
     sandbox = grown(make_sandbox)
     after(sandbox, 5, lambda: store(sandbox, "cancel", "now"))
@@ -328,7 +319,7 @@ def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox: Mak
     assert run(sandbox, "check").code == 0
 
 
-def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox: Make) -> None:
+def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox):
     sandbox = grown(make_sandbox)
     for words in ("--pod=couchdb-2", "--cancel", "--pod=couchdb-1", "--cancel", "--pod=couchdb-2"):
         ended = run(sandbox, "drain", words)
@@ -336,7 +327,7 @@ def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox: Make) -> 
         assert ("restart_node" in ended.step_kinds) == (words != "--cancel")
 
 
-def test_a_drain_says_what_a_scale_down_would_remove(make_sandbox: Make) -> None:
+def test_a_drain_says_what_a_scale_down_would_remove(make_sandbox):
     sandbox = grown(make_sandbox)
     ended = run(sandbox, "drain", "--pod=couchdb-1")
     ended.expect(0)
@@ -344,7 +335,7 @@ def test_a_drain_says_what_a_scale_down_would_remove(make_sandbox: Make) -> None
     assert "Do not scale down: that removes couchdb-3." in ended.last_line
 
 
-def test_a_dry_run_only_lists_late_writes(make_sandbox: Make) -> None:
+def test_a_dry_run_only_lists_late_writes(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--pod=couchdb-0").code == 0
     planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run")
@@ -360,9 +351,7 @@ def test_a_dry_run_only_lists_late_writes(make_sandbox: Make) -> None:
     assert planned.written == set()
 
 
-def test_renewals_of_the_lease_are_not_kept_as_secrets(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_renewals_of_the_lease_are_not_kept_as_secrets(make_sandbox, monkeypatch):
     sandbox, hidden = with_data(make_sandbox, 4), set[str]()
     monkeypatch.setattr(Connection, "hide", lambda _, secret: hidden.add(secret))
     ended = run(sandbox, "drain", "--replicas=3")

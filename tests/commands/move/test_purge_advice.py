@@ -5,7 +5,6 @@ that came back, but not those that clients have created again since.
 """
 
 import json
-from typing import Any
 
 import pytest
 
@@ -14,7 +13,7 @@ from tests.support.pages.blocks import block_of
 from tests.support.pages.pasting import paste
 from tests.support.running.runs import form_cluster
 from tests.support.setups.documents import paths_by_pod
-from tests.support.setups.nodes import Make, ask, put, send_request
+from tests.support.setups.nodes import ask, put, send_request
 
 PAGE = "docs/how-to/moving-data.md"
 FIRST = "couchdb-0"
@@ -23,16 +22,14 @@ OLD, NEW = {"value": "old"}, {"value": "new"}
 
 @pytest.mark.runs(PAGE, "purges=")
 @pytest.mark.usefixtures("each_shell")
-def test_repeating_the_purges_spares_documents_that_were_created_again(
-    newest_or_real: Make,
-) -> None:
+def test_repeating_the_purges_spares_documents_that_were_created_again(newest_or_real):
     """A purged id can have come back, have been created again with any content, or both."""
     sandbox = form_cluster(newest_or_real(1))
 
-    def send(method: str, path: str, body: object = None) -> Any:
+    def send(method, path, body=None):
         return ask(sandbox, FIRST, f"/app/{path}", method, body)
 
-    def read(name: str) -> Any:
+    def read(name):
         return send_request(sandbox, FIRST, f"/app/{name}?conflicts=true").json()
 
     put(sandbox, FIRST, "/app?q=1")
@@ -47,7 +44,7 @@ def test_repeating_the_purges_spares_documents_that_were_created_again(
     ((pod, file),) = paths_by_pod(sandbox, "app")
     ask(sandbox, pod, f"{file}/_bulk_docs", "POST", {"docs": returning, "new_edits": False})
 
-    def has_purged_revision(name: str) -> bool:
+    def has_purged_revision(name):
         return purges[name][0] in [read(name)["_rev"], *read(name).get("_conflicts", ())]
 
     # The revision alone does not show whether the same content came back or was written again.

@@ -14,13 +14,11 @@ from msgspec import convert
 from couchdiscover.cluster.copy_states import checkpoint_name
 from couchdiscover.couch.answers import MOVES_KEY
 from couchdiscover.couch.shards import FileInfo
-from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.checks.guard import run_and_kill
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod, write
-from tests.support.setups.nodes import Make, ask, intercept, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, intercept, put
 from tests.support.setups.situations import configure
 
 FIRST, SECOND, NEW = (f"couchdb-{ordinal}" for ordinal in range(3))
@@ -28,12 +26,12 @@ LIMIT = 10
 ERROR = Response(500, {"error": "error", "reason": "of the test"})
 
 
-def purge(sandbox: Sandbox, name: str) -> None:
+def purge(sandbox, name):
     revision = ask(sandbox, FIRST, f"/orders/{name}")["_rev"]
     ask(sandbox, FIRST, "/orders/_purge", "POST", {name: [revision]})
 
 
-def before_a_third_copy(make: Make, purges: int = 1) -> Sandbox:
+def before_a_third_copy(make, purges=1):
     """Returns three nodes, two of which store ``orders``. Its first documents were purged."""
     sandbox = form_cluster(make(2))
     put(sandbox, FIRST, "/orders?q=1&n=2")
@@ -47,35 +45,35 @@ def before_a_third_copy(make: Make, purges: int = 1) -> Sandbox:
     return sandbox
 
 
-def files_of(sandbox: Sandbox) -> dict[str, File]:
+def files_of(sandbox):
     """Returns each pod's file of ``orders``, whether or not the shard map lists it."""
     shards = ((pod, sandbox.node(pod).volume.shards) for pod in sandbox.pods)
     return {pod: files[path] for pod, files in shards for path in files if "/orders." in path}
 
 
-def replicate(sandbox: Sandbox) -> None:
+def replicate(sandbox):
     ask(sandbox, FIRST, "/orders/_sync_shards", "POST")
     sandbox.network.skip(60)
 
 
-def lists_new_copy(request: Request) -> bool:
+def lists_new_copy(request):
     maps = json.loads(request.body)["docs"] if request.path.endswith("/_dbs/_bulk_docs") else ()
     return any(each["_id"] == "orders" and NEW in str(each.get(MOVES_KEY)) for each in maps)
 
 
-def real_purges(sandbox: Sandbox) -> set[str]:
+def real_purges(sandbox):
     files = files_of(sandbox).values()
     return {purge.doc_id for file in files for purge in file.purges if purge.revisions}
 
 
-def assert_all_copies_have(sandbox: Sandbox, documents: int) -> None:
+def assert_all_copies_have(sandbox, documents):
     replicate(sandbox)
     counts = [ask(sandbox, *copy)["doc_count"] for copy in paths_by_pod(sandbox, "orders")]
     assert counts == [documents] * 3
     run(sandbox, "check", "--all-copies").expect(0)
 
 
-def with_different_memories(make: Make, forgetful: str) -> Sandbox:
+def with_different_memories(make, forgetful):
     """d0 was purged and created again, and one of the two copies has forgotten that purge."""
     sandbox = before_a_third_copy(make, purges=LIMIT + 2)
     write(sandbox, "orders", [0])
@@ -84,7 +82,7 @@ def with_different_memories(make: Make, forgetful: str) -> Sandbox:
     return sandbox
 
 
-def stop_when_filled(sandbox: Sandbox) -> str:
+def stop_when_filled(sandbox):
     """Leaves a filled, unmapped file with its fill marker, and returns its UUID."""
     intercept(sandbox, lambda pod, request: ERROR if is_copying_values(pod, request) else None)
     run(sandbox, "rebalance", "--timeout=30s").expect(4)
@@ -92,17 +90,15 @@ def stop_when_filled(sandbox: Sandbox) -> str:
     return files_of(sandbox)[NEW].uuid
 
 
-def is_copying_values(pod: str, request: Request) -> bool:
+def is_copying_values(pod, request):
     return pod == NEW and "orders" in request.path and "_security" in request.path
 
 
 @pytest.mark.parametrize("forgetful", [FIRST, SECOND])
-def test_no_copy_ever_loses_a_document_that_was_created_again(
-    make_sandbox: Make, forgetful: str
-) -> None:
+def test_no_copy_ever_loses_a_document_that_was_created_again(make_sandbox, forgetful):
     sandbox = with_different_memories(make_sandbox, forgetful)
 
-    def audit(_pod: str, _request: Request) -> None:
+    def audit(_pod, _request):
         assert all("d0" in files_of(sandbox)[pod].live for pod in (FIRST, SECOND))
 
     plan = run(sandbox, "rebalance", "--dry-run")
@@ -114,7 +110,7 @@ def test_no_copy_ever_loses_a_document_that_was_created_again(
 
 
 @pytest.mark.slow
-def test_a_kill_at_any_write_loses_no_document(make_sandbox: Make) -> None:
+def test_a_kill_at_any_write_loses_no_document(make_sandbox):
     for at in count(1):
         sandbox = with_different_memories(make_sandbox, SECOND)
         guard = run_and_kill(sandbox, at, "rebalance")
@@ -127,14 +123,12 @@ def test_a_kill_at_any_write_loses_no_document(make_sandbox: Make) -> None:
             break
 
 
-def test_a_range_without_purges_is_not_compacted(make_sandbox: Make) -> None:
+def test_a_range_without_purges_is_not_compacted(make_sandbox):
     requests = run(before_a_third_copy(make_sandbox, purges=0), "rebalance").expect(0).requests
     assert not [each for each in requests if each.path.endswith(("/_compact", "/_purge"))]
 
 
-def test_a_copy_gets_the_purges_that_it_has_missed_before_they_are_forgotten(
-    make_sandbox: Make,
-) -> None:
+def test_a_copy_gets_the_purges_that_it_has_missed_before_they_are_forgotten(make_sandbox):
     sandbox = before_a_third_copy(make_sandbox)
     sandbox.pause_replication(SECOND)
     sandbox.stop(SECOND)
@@ -147,9 +141,7 @@ def test_a_copy_gets_the_purges_that_it_has_missed_before_they_are_forgotten(
 
 
 @pytest.mark.parametrize("ending", ["-couchdiscover0a1b2c3d00012345678", f"-{'a' * 32}"])
-def test_an_old_hold_or_the_checkpoint_of_a_lost_volume_keeps_no_purge(
-    make_sandbox: Make, ending: str
-) -> None:
+def test_an_old_hold_or_the_checkpoint_of_a_lost_volume_keeps_no_purge(make_sandbox, ending):
     sandbox = before_a_third_copy(make_sandbox)
     for file in files_of(sandbox).values():
         body = {"purge_seq": 0, "target": sandbox.node(FIRST).name}
@@ -158,7 +150,7 @@ def test_an_old_hold_or_the_checkpoint_of_a_lost_volume_keeps_no_purge(
     assert not real_purges(sandbox)
 
 
-def test_an_index_that_holds_the_purges_back_is_named(make_sandbox: Make) -> None:
+def test_an_index_that_holds_the_purges_back_is_named(make_sandbox):
     sandbox = before_a_third_copy(make_sandbox)
     put(sandbox, FIRST, "/orders/_design/lazy", {"views": {"v": {"map": ""}}, "autoupdate": False})
     checkpoint = {"ddoc_id": "_design/lazy", "type": "mrview", "purge_seq": 0}
@@ -170,7 +162,7 @@ def test_an_index_that_holds_the_purges_back_is_named(make_sandbox: Make) -> Non
     run(sandbox, "rebalance").expect(0)
 
 
-def test_a_compaction_that_fails_silently_ends_the_move(make_sandbox: Make) -> None:
+def test_a_compaction_that_fails_silently_ends_the_move(make_sandbox):
     sandbox = before_a_third_copy(make_sandbox)
     accepted = Response(202, {"ok": True})
     intercept(sandbox, lambda _, request: accepted if request.path.endswith("/_compact") else None)
@@ -178,17 +170,17 @@ def test_a_compaction_that_fails_silently_ends_the_move(make_sandbox: Make) -> N
     assert NEW not in files_of(sandbox)
 
 
-def test_purges_that_survive_the_compaction_are_noticed(make_sandbox: Make) -> None:
+def test_purges_that_survive_the_compaction_are_noticed(make_sandbox):
     sandbox = before_a_third_copy(make_sandbox)
     files_of(sandbox)[SECOND].put_local("purge-of-a-plugin", {"purge_seq": 0})
     assert "still remembers old purges" in run(sandbox, "rebalance").expect(3).err
     assert NEW not in files_of(sandbox)
 
 
-def test_a_purge_among_the_blank_ones_makes_the_range_forget_again(make_sandbox: Make) -> None:
+def test_a_purge_among_the_blank_ones_makes_the_range_forget_again(make_sandbox):
     sandbox, names = before_a_third_copy(make_sandbox), ["d5"]
 
-    def purge_first(_pod: str, request: Request) -> None:
+    def purge_first(_pod, request):
         if names and request.path == "/orders/_purge":
             purge(sandbox, names.pop())
 
@@ -202,8 +194,8 @@ def test_a_purge_among_the_blank_ones_makes_the_range_forget_again(make_sandbox:
     [(1, 0, True), (1, 1, False)],
 )
 def test_the_next_run_reuses_a_file_unless_it_has_missed_a_purge(
-    make_sandbox: Make, before: int, meanwhile: int, is_reused: bool
-) -> None:
+    make_sandbox, before, meanwhile, is_reused
+):
     sandbox = before_a_third_copy(make_sandbox, before)
     unfinished = stop_when_filled(sandbox)
     for number in range(meanwhile):
@@ -217,12 +209,10 @@ def test_the_next_run_reuses_a_file_unless_it_has_missed_a_purge(
 @pytest.mark.parametrize(
     ("before", "burst", "keep_coming"), [(0, 1, False), (1, 1, False), (1, LIMIT, True)]
 )
-def test_a_purge_makes_a_fill_begin_again(
-    make_sandbox: Make, before: int, burst: int, keep_coming: bool
-) -> None:
+def test_a_purge_makes_a_fill_begin_again(make_sandbox, before, burst, keep_coming):
     sandbox, bursts = before_a_third_copy(make_sandbox, before), list[str]()
 
-    def purge_many(pod: str, request: Request) -> None:
+    def purge_many(pod, request):
         if is_copying_values(pod, request) and (keep_coming or not bursts):
             bursts.append(files_of(sandbox)[NEW].uuid)
             for number in range(burst):
@@ -240,13 +230,11 @@ def test_a_purge_makes_a_fill_begin_again(
     assert_all_copies_have(sandbox, 30 - before)
 
 
-def test_a_document_that_a_purge_has_overtaken_in_the_fill_reaches_the_new_copy(
-    make_sandbox: Make,
-) -> None:
+def test_a_document_that_a_purge_has_overtaken_in_the_fill_reaches_the_new_copy(make_sandbox):
     """The new copy gets the document that was created again first, and its purge afterwards."""
     sandbox, done = before_a_third_copy(make_sandbox), list[Request]()
 
-    def overtake(_pod: str, request: Request) -> None:
+    def overtake(_pod, request):
         if not done and lists_new_copy(request):
             done.append(request)
             purge(sandbox, "d5")
@@ -265,7 +253,7 @@ def test_a_document_that_a_purge_has_overtaken_in_the_fill_reaches_the_new_copy(
     assert "d5" in files_of(sandbox)[NEW].live
 
 
-def test_an_old_file_sends_no_purge_to_a_later_copy(make_sandbox: Make) -> None:
+def test_an_old_file_sends_no_purge_to_a_later_copy(make_sandbox):
     """A slow request writes to the file of a dropped copy, when the range has moved on."""
     sandbox = before_a_third_copy(make_sandbox, purges=0)
     run(sandbox, "rebalance").expect(0)
@@ -284,13 +272,11 @@ def test_an_old_file_sends_no_purge_to_a_later_copy(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("before", [0, 1])
-def test_an_older_revision_of_a_purged_document_does_not_return(
-    make_sandbox: Make, before: int
-) -> None:
+def test_an_older_revision_of_a_purged_document_does_not_return(make_sandbox, before):
     """The purge names a revision that the new copy has never had, so it removes nothing there."""
     sandbox, done = before_a_third_copy(make_sandbox, before), list[Request]()
 
-    def create_again(pod: str, request: Request) -> None:
+    def create_again(pod, request):
         if not done and is_copying_values(pod, request):
             done.append(request)
             put(sandbox, FIRST, "/orders/d5", ask(sandbox, FIRST, "/orders/d5"))
@@ -304,12 +290,12 @@ def test_an_older_revision_of_a_purged_document_does_not_return(
         assert [leaf.body for leaf in file.docs["d5"].leaves] == [{"again": True}]
 
 
-def test_a_fill_that_keeps_failing_times_out(make_sandbox: Make) -> None:
+def test_a_fill_that_keeps_failing_times_out(make_sandbox):
     """Each attempt leaves its placeholder in the shard map, and the next round removes that."""
     sandbox, attempts = before_a_third_copy(make_sandbox), list[Request]()
     is_failing = False
 
-    def fail_until_the_next_plan(_pod: str, request: Request) -> Response | None:
+    def fail_until_the_next_plan(_pod, request):
         nonlocal is_failing
         if request.path == "/orders/_sync_shards":
             attempts.append(request)

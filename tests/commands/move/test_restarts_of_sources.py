@@ -14,19 +14,18 @@ import pytest
 from couchdiscover.commands.move.phases import nodes_to_restart
 from couchdiscover.couch.records import EARLIER_KEY, EARLIER_SECONDS
 from couchdiscover.couch.shards import has_hash
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.checks.guard import Guard
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.documents import paths_by_pod, write
-from tests.support.setups.nodes import Make, ask, intercept, put, send_request
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, intercept, put, send_request
 from tests.support.setups.situations import configure
 
 FIRST = "couchdb-0"
 REBALANCE = "rebalance", "--allow-one-copy"
 
 
-def grown(make: Make, before: int, after: int, n: int = 3, documents: int = 800) -> Sandbox:
+def grown(make, before, after, n=3, documents=800):
     sandbox = form_cluster(make(before))
     put(sandbox, FIRST, f"/orders?q=8&n={min(n, before)}")
     write(sandbox, "orders", range(documents))
@@ -35,11 +34,11 @@ def grown(make: Make, before: int, after: int, n: int = 3, documents: int = 800)
     return sandbox
 
 
-def planned_restarts(sandbox: Sandbox) -> list[str]:
+def planned_restarts(sandbox):
     return list(run(sandbox, *REBALANCE, "--dry-run").json["summary"]["restarts"])
 
 
-def restarts(sandbox: Sandbox) -> set[str]:
+def restarts(sandbox):
     guard = Guard(sandbox)
     steps = run(sandbox, *REBALANCE).expect(0).json["steps"]
     assert guard.harmful == []
@@ -50,30 +49,26 @@ def restarts(sandbox: Sandbox) -> set[str]:
     ("owners", "cordoned", "restarting"),
     [("abcd", "", ""), ("abcd", "a", "a"), ("adef", "", "abc"), ("adef", "a", "abc")],
 )
-def test_all_earlier_nodes_restart_when_the_last_of_them_leaves(
-    owners: str, cordoned: str, restarting: str
-) -> None:
+def test_all_earlier_nodes_restart_when_the_last_of_them_leaves(owners, cordoned, restarting):
     assert nodes_to_restart("a", [*owners], [*"abc"], frozenset(cordoned)) == {*restarting}
 
 
 @pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 4), (3, 5), (3, 6)])
-def test_an_ordinary_scale_up_restarts_no_node(make_sandbox: Make, before: int, after: int) -> None:
+def test_an_ordinary_scale_up_restarts_no_node(make_sandbox, before, after):
     sandbox = grown(make_sandbox, before, after)
     assert planned_restarts(sandbox) == []
     assert restarts(sandbox) == set()
 
 
 @pytest.mark.parametrize("n", [1, 3])
-def test_the_only_earlier_node_restarts_as_planned(make_sandbox: Make, n: int) -> None:
+def test_the_only_earlier_node_restarts_as_planned(make_sandbox, n):
     sandbox = grown(make_sandbox, 1, 6, n)
     assert planned_restarts(sandbox) == [FIRST]
     assert restarts(sandbox) == {FIRST}
 
 
 @pytest.mark.parametrize(("age", "restarting"), [(0, {FIRST}), (EARLIER_SECONDS, set())])
-def test_the_next_run_knows_where_a_range_was(
-    make_sandbox: Make, age: int, restarting: set[str]
-) -> None:
+def test_the_next_run_knows_where_a_range_was(make_sandbox, age, restarting):
     """The first run has only added copies, so the shard map shows no move and three nodes."""
     sandbox = grown(make_sandbox, 1, 3)
     run(sandbox, *REBALANCE).expect(0)
@@ -87,10 +82,10 @@ def test_the_next_run_knows_where_a_range_was(
     assert {*planned_restarts(sandbox)} == restarts(sandbox) == restarting
 
 
-def test_a_run_that_is_killed_before_the_restart_leaves_it_to_the_next(make_sandbox: Make) -> None:
+def test_a_run_that_is_killed_before_the_restart_leaves_it_to_the_next(make_sandbox):
     sandbox = grown(make_sandbox, 1, 2, n=1)
 
-    def fail(_pod: str, request: Request) -> Response | None:
+    def fail(_pod, request):
         return Response(500, {"error": "e"}) if request.path.endswith("/_restart") else None
 
     intercept(sandbox, fail)
@@ -101,7 +96,7 @@ def test_a_run_that_is_killed_before_the_restart_leaves_it_to_the_next(make_sand
 
 @pytest.mark.slow
 @pytest.mark.moves
-def test_an_old_file_confirms_no_slow_upload(real_sandbox: Make) -> None:
+def test_an_old_file_confirms_no_slow_upload(real_sandbox):
     sandbox = grown(real_sandbox, 1, 2, n=1)
     login = b64encode(f"{sandbox.deployment.user}:{sandbox.deployment.password}".encode()).decode()
     uploads = {}
@@ -113,7 +108,7 @@ def test_an_old_file_confirms_no_slow_upload(real_sandbox: Make) -> None:
         link.sendall(f"{head}Content-Type: image/png\r\nContent-Length: 500000\r\n\r\n".encode())
     moving, left = start(sandbox, *REBALANCE, TEST_PATCHES="expect_short_requests"), 500_000
 
-    def send(size: int) -> None:
+    def send(size):
         for link in uploads.values():
             with suppress(OSError):
                 link.sendall(b"x" * size)

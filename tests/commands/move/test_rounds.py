@@ -14,9 +14,8 @@ from couchdiscover.commands.move.observe import MAX_CLOCK_SKEW_SECONDS
 from couchdiscover.commands.move.phases import REQUEST_SECONDS
 from couchdiscover.couch.records import MOVE_RECORD
 from couchdiscover_sandbox.couchdb.documents import Document
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.checks.advice import advised, assert_readable, stored_documents, succeed
-from tests.support.running.processes import Result
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.nodes import (
     Make,
@@ -27,14 +26,13 @@ from tests.support.setups.nodes import (
     put,
 )
 from tests.support.setups.places import layout
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure, make_cluster, pass_time
 
 VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
 FINISHED = "Finished the moves"
 
 
-def with_views(sandbox: Sandbox, databases: int, query: str = "") -> Sandbox:
+def with_views(sandbox, databases, query=""):
     for number in range(databases):
         put(sandbox, "couchdb-0", f"/db{number}{query}")
         put(sandbox, "couchdb-0", f"/db{number}/_design/app", VIEW)
@@ -42,14 +40,14 @@ def with_views(sandbox: Sandbox, databases: int, query: str = "") -> Sandbox:
     return sandbox
 
 
-def index_waits(ended: Result) -> int:
+def index_waits(ended):
     """Returns the number of rounds that have waited for CouchDB's indexer."""
     rounds = ended.err.split(FINISHED)
     return sum("to build indexes" in part for part in rounds)
 
 
 @pytest.mark.slow
-def test_up_and_down_take_one_round_each(make_sandbox: Make) -> None:
+def test_up_and_down_take_one_round_each(make_sandbox):
     sandbox = with_views(form_cluster(make_sandbox(3)), 10)
     for replicas in (5, 3):
         ended = run(sandbox, "scale", f"--replicas={replicas}")
@@ -62,13 +60,13 @@ def test_up_and_down_take_one_round_each(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [4, 5, 6, 7])
-def test_a_first_installation_moves_nothing(make_sandbox: Make, nodes: int) -> None:
+def test_a_first_installation_moves_nothing(make_sandbox, nodes):
     ended = run(make_sandbox(nodes), "scale", "--phase=after", "--ensure-db=a,b")
     ended.expect(0)
     assert "copy_shards" not in ended.step_kinds
 
 
-def on_both_leaving_pods(make: Make) -> tuple[Sandbox, str]:
+def on_both_leaving_pods(make):
     """Returns five nodes, and a database with a view whose range needs two rounds to leave."""
     sandbox = form_cluster(make(5))
     database = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[3:]})
@@ -78,7 +76,7 @@ def on_both_leaving_pods(make: Make) -> tuple[Sandbox, str]:
 
 
 @pytest.mark.slow
-def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox: Make) -> None:
+def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox):
     sandbox, _ = on_both_leaving_pods(make_sandbox)
     documents = stored_documents(sandbox)
     ended = run(sandbox, "scale", "--replicas=3")
@@ -99,7 +97,7 @@ def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox: Make) -> 
 
 
 @pytest.mark.slow
-def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox: Make) -> None:
+def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox):
     sandbox, database = on_both_leaving_pods(make_sandbox)
     path = f"/{database}/_design/late"
     call_after_requests(sandbox, "/_restart", lambda: put(sandbox, "couchdb-0", path, VIEW), 0)
@@ -109,7 +107,7 @@ def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox: Make) -> None
 
 
 @pytest.mark.slow
-def test_a_purge_between_the_rounds_stays(make_sandbox: Make) -> None:
+def test_a_purge_between_the_rounds_stays(make_sandbox):
     sandbox, database = on_both_leaving_pods(make_sandbox)
     purge = {"secret": [ask(sandbox, "couchdb-0", f"/{database}/secret", "PUT", {})["rev"]]}
     pass_time(sandbox)
@@ -123,7 +121,7 @@ def test_a_purge_between_the_rounds_stays(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_views_that_answer_need_no_wait(make_sandbox: Make) -> None:
+def test_views_that_answer_need_no_wait(make_sandbox):
     """``test_scaling_real.py`` shows that real nodes answer if the file has the design document."""
     sandbox = with_views(form_cluster(make_sandbox(3)), 4, "?q=1")
     built = Response(200, {"rows": []})
@@ -138,7 +136,7 @@ def test_views_that_answer_need_no_wait(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox: Make) -> None:
+def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox):
     sandbox = make_cluster(make_sandbox)
     span = r"from [\d.]+ .B on couchdb-\d to [\d.]+ .B on couchdb-\d\."
     assert re.search(f"is balanced, {span}", run(sandbox, "scale", "--replicas=4").last_line)
@@ -150,7 +148,7 @@ def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox: Make
 
 
 @pytest.mark.slow
-def test_replications_without_a_document_are_named(make_sandbox: Make) -> None:
+def test_replications_without_a_document_are_named(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     nodes = [node.name for node in sandbox.nodes.values()]
     jobs = [
@@ -178,7 +176,7 @@ def test_our_own_restart_is_no_broken_replicator(
     """CouchDB cannot list its replications while a node boots."""
     sandbox, paths = make_cluster(make_sandbox, 4), set[str]()
 
-    def fail(_: str, request: Request) -> Response | None:
+    def fail(_, request):
         paths.add(request.path)
         fails = is_broken or "/_node/_local/_restart" in paths
         failure = Response(500, {"error": "unknown_error", "reason": "function_clause"})
@@ -195,7 +193,7 @@ def test_our_own_restart_is_no_broken_replicator(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(3, 2), (3, 1), (4, 1)])
-def test_surplus_copies_are_dropped(make_sandbox: Make, old: int, new: int) -> None:
+def test_surplus_copies_are_dropped(make_sandbox, old, new):
     sandbox, command = make_cluster(make_sandbox, old), f"scale --replicas={new}"
     pass_time(sandbox)
     documents = stored_documents(sandbox)
@@ -211,7 +209,7 @@ def test_surplus_copies_are_dropped(make_sandbox: Make, old: int, new: int) -> N
 
 
 @pytest.mark.slow
-def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox: Make) -> None:
+def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox):
     """While the drain waits, one copy gets a document and a local one. Nothing replicates them."""
     sandbox = make_cluster(make_sandbox)
     configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -219,7 +217,7 @@ def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox: Ma
     path = min(path for path in shards if "/orders." in path)
     local = f"/_node/_local/{path.replace('/', '%2F')}/_local/checkpoint"
 
-    def write() -> None:
+    def write():
         shards[path].put(Document.of("late", f"1-{'a' * 32}", {}))
         put(sandbox, "couchdb-2", local, {"seq": 7})
 
@@ -231,7 +229,7 @@ def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox: Ma
 
 
 @pytest.mark.slow
-def test_no_copy_is_dropped_while_permissions_differ(make_sandbox: Make) -> None:
+def test_no_copy_is_dropped_while_permissions_differ(make_sandbox):
     sandbox, security = make_cluster(make_sandbox), {"members": {"names": ["ann"]}}
     configure(sandbox, sandbox.pods, "cluster/n", "2")
     # Each node gets another value, because CouchDB would spread a value that most copies have.
@@ -247,7 +245,7 @@ def test_no_copy_is_dropped_while_permissions_differ(make_sandbox: Make) -> None
 
 
 @pytest.mark.slow
-def test_a_cancelled_drain_drops_no_copy(make_sandbox: Make) -> None:
+def test_a_cancelled_drain_drops_no_copy(make_sandbox):
     sandbox = make_cluster(make_sandbox)
     configure(sandbox, sandbox.pods, "cluster/n", "2")
     refusal = Response(500, {"error": "error", "reason": "of the test"})
@@ -260,9 +258,7 @@ def test_a_cancelled_drain_drops_no_copy(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize(("age", "waits"), [(REQUEST_SECONDS / 2, True), (REQUEST_SECONDS, False)])
-def test_a_repeated_drain_allows_for_an_earlier_clock_that_was_behind(
-    make_sandbox: Make, age: float, waits: bool
-) -> None:
+def test_a_repeated_drain_allows_for_an_earlier_clock_that_was_behind(make_sandbox, age, waits):
     sandbox = make_cluster(make_sandbox, 4)
     succeed(sandbox, "drain --replicas=3")
     record = ask(sandbox, "couchdb-3", MOVE_RECORD)

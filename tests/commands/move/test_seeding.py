@@ -6,7 +6,6 @@ Simulated nodes have no files, so no seed succeeds here (``scale/test_real_histo
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -15,10 +14,8 @@ from couchdiscover.commands.move.old_files import SEED_NOTE
 from couchdiscover.couch.file_format import Folders
 from couchdiscover.couch.shards import FileInfo, ShardFile, Transfer
 from couchdiscover_sandbox.http import Response, Wire
-from tests.support.running.processes import Result
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, intercept
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import intercept
 from tests.support.setups.scaling import assert_data_on, with_data
 from tests.support.stubs.couch_files import UUID, data
 from tests.support.stubs.observations import RANGE, name, node, observation
@@ -41,9 +38,7 @@ needs_coreutils = pytest.mark.skipif(sys.platform != "linux", reason="needs GNU 
         pytest.param("team/_replicator", 2000, 0, 10**6, False, id="replications"),
     ],
 )
-def test_where_a_seed_pays(
-    database: str, documents: int, deleted: int, size: int, pays: bool
-) -> None:
+def test_where_a_seed_pays(database, documents, deleted, size, pays):
     info = FileInfo(UUID, documents, deleted, 1, 0, {"file": size})
     assert seeding.pays(ShardFile(database, RANGE, ".1"), info) is pays
 
@@ -59,14 +54,14 @@ def test_where_a_seed_pays(
         pytest.param(["3.5.2"] * 2, {"nouveau": {"a": {}}}, "search indexes", id="Nouveau"),
     ],
 )
-def test_obstacles(versions: list[str], design: dict[str, Any], obstacle: str) -> None:
+def test_obstacles(versions, design, obstacle):
     nodes = (node(ordinal, version=version) for ordinal, version in enumerate(versions))
     found = seeding.obstacle(observation(*nodes), Transfer.of(ORDERS, name(0), name(1)), [design])
     assert obstacle in found
     assert bool(found) is bool(obstacle)
 
 
-def test_run_imports_neither_exec_nor_the_file_format() -> None:
+def test_run_imports_neither_exec_nor_the_file_format():
     code = "import sys, couchdiscover.cli.main, couchdiscover.commands.run.command"
     words = [sys.executable, "-c", f"{code}; print(*sys.modules)"]
     modules = set(subprocess.check_output(words, text=True).split())
@@ -79,7 +74,7 @@ def test_run_imports_neither_exec_nor_the_file_format() -> None:
 
 
 @pytest.fixture
-def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Sandbox:
+def sandbox(make_sandbox, monkeypatch, tmp_path):
     """Three nodes, on which a seed pays for each file of ``orders``."""
     monkeypatch.setattr(observe, "TINY_FILE_BYTES", 1)
     monkeypatch.setattr(seeding, "FEWEST_DOCUMENTS", 1)
@@ -88,7 +83,7 @@ def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path)
     return with_data(make_sandbox, 3, token=TOKEN)
 
 
-def fall_back(sandbox: Sandbox) -> list[str]:
+def fall_back(sandbox):
     """Scales up, which must succeed without a seed. Returns the lines that say why."""
     ended = run(sandbox, *SCALE, "--copy-files").expect(0)
     assert_data_on(sandbox, 4)
@@ -98,19 +93,19 @@ def fall_back(sandbox: Sandbox) -> list[str]:
     return [line.split(maxsplit=2)[2] for line in ended.err.splitlines() if "Cannot copy" in line]
 
 
-def test_nothing_runs_in_a_pod_without_the_option(sandbox: Sandbox) -> None:
+def test_nothing_runs_in_a_pod_without_the_option(sandbox):
     run(sandbox, *SCALE).expect(0)
     assert not [request for request in sandbox.api.requests if request.path.endswith("/exec")]
 
 
 @pytest.mark.parametrize("verb", ["get", "create"])
-def test_a_missing_permission_is_reported_once(sandbox: Sandbox, verb: str) -> None:
+def test_a_missing_permission_is_reported_once(sandbox, verb):
     sandbox.api.forbid(verb, "pods/exec")
     (line,) = fall_back(sandbox)
     assert line.startswith(f"{ALL_FILES}we may not get and create pods/exec of couchdb-")
 
 
-def test_an_image_without_a_shell_is_reported_once(sandbox: Sandbox, tmp_path: Path) -> None:
+def test_an_image_without_a_shell_is_reported_once(sandbox, tmp_path):
     sandbox.api.exec.path = str(tmp_path)
     (line,) = fall_back(sandbox)
     assert line.startswith(ALL_FILES)
@@ -127,9 +122,7 @@ def test_an_image_without_a_shell_is_reported_once(sandbox: Sandbox, tmp_path: P
         pytest.param(Wire(reset=True), "cannot reach", id="reset"),
     ],
 )
-def test_a_failing_api_is_reported_without_its_text(
-    sandbox: Sandbox, answer: Response | Wire, cause: str
-) -> None:
+def test_a_failing_api_is_reported_without_its_text(sandbox, answer, cause):
     intercept(sandbox, lambda _, request: answer if request.path.endswith("/exec") else None)
     lines = fall_back(sandbox)
     assert lines
@@ -138,7 +131,7 @@ def test_a_failing_api_is_reported_without_its_text(
 
 
 @needs_coreutils
-def test_an_unknown_header_leaves_no_staged_file(sandbox: Sandbox, tmp_path: Path) -> None:
+def test_an_unknown_header_leaves_no_staged_file(sandbox, tmp_path):
     folders = Folders.of("data", "data")
     files = {folders.witness}
     for path in sandbox.node("couchdb-0").volume.shards:
@@ -155,13 +148,11 @@ def test_an_unknown_header_leaves_no_staged_file(sandbox: Sandbox, tmp_path: Pat
     assert {str(path) for path in tmp_path.rglob("*") if path.is_file()} == files
 
 
-def suggests(ended: Result) -> bool:
+def suggests(ended):
     return "--copy-files is many times faster" in ended.out + ended.err
 
 
-def test_a_dry_run_suggests_the_option_for_many_documents(
-    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_dry_run_suggests_the_option_for_many_documents(sandbox, monkeypatch):
     assert not suggests(run(sandbox, *SCALE, "--dry-run"))
     monkeypatch.setattr(file_notes, "WORTH_SUGGESTING", 2)
     assert suggests(run(sandbox, *SCALE, "--dry-run"))
@@ -173,9 +164,7 @@ def test_a_dry_run_suggests_the_option_for_many_documents(
     assert not sandbox.api.exec.commands
 
 
-def test_the_log_and_a_dry_run_name_the_ranges_with_purges(
-    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_log_and_a_dry_run_name_the_ranges_with_purges(sandbox, monkeypatch):
     monkeypatch.setattr(file_notes, "WORTH_SUGGESTING", 10)
     missing = {f"gone-{number}": [f"1-{'0' * 32}"] for number in range(20)}
     sandbox.ask("couchdb-0", "POST", "/orders/_purge", missing)

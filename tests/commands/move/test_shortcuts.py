@@ -11,12 +11,9 @@ import pytest
 
 from couchdiscover.commands.move.apply import pushes
 from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
-from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.move_trouble import fill_volume, with_databases
-from tests.support.setups.nodes import Make, create_database_on, has_equal_copies, intercept, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import create_database_on, has_equal_copies, intercept, put
 
 BROKEN = Response(500, {"error": "error", "reason": "of the test"})
 EXPIRED = Response(401, {"error": "unauthorized", "reason": "You are not a server admin."})
@@ -27,32 +24,32 @@ LEASE = "/_node/_local/_config/couchdiscover/moving"
 Matches = Callable[[Request], bool]
 
 
-def with_new_node(make_sandbox: Make) -> Sandbox:
+def with_new_node(make_sandbox):
     """Returns two nodes, of which the second needs a copy of each of the tiny ``DATABASES``."""
     return with_databases(make_sandbox(1), *DATABASES)
 
 
-def reads_orders(request: Request) -> bool:
+def reads_orders(request):
     return "/orders." in request.path and request.query.get("limit") == "501"
 
 
-def creates_orders(request: Request) -> bool:
+def creates_orders(request):
     return request.method == "PUT" and request.path.rpartition("/")[2].startswith("orders.")
 
 
-def writes_orders(request: Request) -> bool:
+def writes_orders(request):
     return "/orders." in request.path and b"new_edits" in request.body
 
 
-def reads_designs(request: Request) -> bool:
+def reads_designs(request):
     return request.path.endswith("/_all_docs") and request.query.get("endkey") == '"_design0"'
 
 
-def fail(sandbox: Sandbox, matches: Matches, answer: Response | Wire) -> list[Request]:
+def fail(sandbox, matches, answer):
     """Gives this answer to all matching requests, and collects them in the returned list."""
     failed = list[Request]()
 
-    def respond(_: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def respond(_, request, proceed):
         if not matches(request):
             return proceed()
         failed.append(request)
@@ -62,11 +59,11 @@ def fail(sandbox: Sandbox, matches: Matches, answer: Response | Wire) -> list[Re
     return failed
 
 
-def pushed(ended: Result) -> list[str]:
+def pushed(ended):
     return [name for name in DATABASES if f"POST /{name}/_sync_shards" in ended.err]
 
 
-def assert_first_try_succeeded(ended: Result) -> None:
+def assert_first_try_succeeded(ended):
     ended.expect(0)
     assert "Failed to" not in ended.err
 
@@ -82,9 +79,7 @@ TINY_FAILURES = {
 
 
 @pytest.mark.parametrize(("matches", "answer"), TINY_FAILURES.values(), ids=TINY_FAILURES)
-def test_a_tiny_file_that_we_fail_to_copy_is_left_to_couchdb(
-    make_sandbox: Make, matches: Matches, answer: Response | Wire
-) -> None:
+def test_a_tiny_file_that_we_fail_to_copy_is_left_to_couchdb(make_sandbox, matches, answer):
     sandbox = with_new_node(make_sandbox)
     failed = fail(sandbox, matches, answer)
     ended = run(sandbox, "rebalance")
@@ -94,7 +89,7 @@ def test_a_tiny_file_that_we_fail_to_copy_is_left_to_couchdb(
     assert all(has_equal_copies(sandbox, database) for database in DATABASES)
 
 
-def test_a_tiny_file_is_not_pushed_to_a_full_volume(make_sandbox: Make) -> None:
+def test_a_tiny_file_is_not_pushed_to_a_full_volume(make_sandbox):
     sandbox = with_new_node(make_sandbox)
     files = sandbox.node("couchdb-1").volume.shards
     fill_volume(sandbox, "couchdb-1", lambda: any("/orders." in path for path in files))
@@ -102,7 +97,7 @@ def test_a_tiny_file_is_not_pushed_to_a_full_volume(make_sandbox: Make) -> None:
     assert "POST /_node/_local/_dbs/_bulk_docs" not in ended.err, "no placeholder was listed"
 
 
-def test_a_push_does_not_bypass_the_disk_monitor(make_sandbox: Make) -> None:
+def test_a_push_does_not_bypass_the_disk_monitor(make_sandbox):
     sandbox = with_new_node(make_sandbox)
     fail(sandbox, writes_orders, Response(507, {"error": "insufficient_storage", "reason": "full"}))
     ended = run(sandbox, "rebalance", "--timeout=5s").expect(4, "insufficient_storage")
@@ -110,12 +105,10 @@ def test_a_push_does_not_bypass_the_disk_monitor(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("other_run", [True, False], ids=["taken over", "not renewed"])
-def test_a_tiny_file_is_not_copied_in_any_way_without_the_lease(
-    make_sandbox: Make, other_run: bool
-) -> None:
+def test_a_tiny_file_is_not_copied_in_any_way_without_the_lease(make_sandbox, other_run):
     sandbox, reads = with_new_node(make_sandbox), list[Request]()
 
-    def lose_lease(_: str, request: Request) -> Response | None:
+    def lose_lease(_, request):
         if reads_orders(request):
             reads.append(request)
             sandbox.network.sleep(3.0)  # so that a renewal is due
@@ -129,9 +122,7 @@ def test_a_tiny_file_is_not_copied_in_any_way_without_the_lease(
     assert not any("/orders." in path for path in sandbox.node("couchdb-1").volume.shards)
 
 
-def test_a_move_does_without_early_checkpoints(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_move_does_without_early_checkpoints(make_sandbox, monkeypatch):
     monkeypatch.setattr(pushes, "REVISIONS_PAGE", 0)  # every range is large
     sandbox = with_new_node(make_sandbox)
     failed = fail(sandbox, lambda request: request.path.endswith("/_sync_shards"), BROKEN)
@@ -139,11 +130,11 @@ def test_a_move_does_without_early_checkpoints(
     assert failed
 
 
-def fail_designs_after_fill(sandbox: Sandbox, times: int) -> None:
+def fail_designs_after_fill(sandbox, times):
     """Fails the first listings of design documents that follow the write of a tiny file."""
     writes, failures = list[Request](), [BROKEN] * times
 
-    def respond(_: str, request: Request) -> Response | None:
+    def respond(_, request):
         if "shards" in request.path and request.path.endswith("/_bulk_docs"):
             writes.append(request)
         return failures.pop() if writes and failures and reads_designs(request) else None
@@ -151,7 +142,7 @@ def fail_designs_after_fill(sandbox: Sandbox, times: int) -> None:
     intercept(sandbox, respond)
 
 
-def test_without_design_documents_a_move_waits_for_the_indexer(make_sandbox: Make) -> None:
+def test_without_design_documents_a_move_waits_for_the_indexer(make_sandbox):
     sandbox = with_new_node(make_sandbox)
     put(sandbox, "couchdb-0", "/orders/_design/app", VIEW)
     # The attempt to shorten the wait lists the design documents of both databases.
@@ -162,7 +153,7 @@ def test_without_design_documents_a_move_waits_for_the_indexer(make_sandbox: Mak
 
 
 @pytest.mark.slow
-def test_a_fill_is_repeated_if_the_design_documents_are_unknown(make_sandbox: Make) -> None:
+def test_a_fill_is_repeated_if_the_design_documents_are_unknown(make_sandbox):
     """A later round is filled first, so the listing before the first round's fill fails."""
     sandbox = form_cluster(make_sandbox(5))
     database = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[3:]})

@@ -19,7 +19,6 @@ from tests.support.setups.nodes import (
     stop_pods,
 )
 from tests.support.setups.orders import FIRST, NEW, POD, SECOND, local_values, with_local_documents
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
 
 pytestmark = pytest.mark.slow
@@ -27,11 +26,11 @@ pytestmark = pytest.mark.slow
 PERUSER = "/_node/_local/_config/couch_peruser/enable"
 
 
-def stop_at(sandbox: Sandbox, path: str, *words: str) -> None:
+def stop_at(sandbox, path, *words):
     """Runs a command whose requests all fail from the first write to this path on."""
     is_stopped = False
 
-    def answer(_pod: str, request: Request) -> Wire | None:
+    def answer(_pod, request):
         nonlocal is_stopped
         is_stopped |= request.method == "PUT" and request.path == path
         return Wire(reset=True) if is_stopped else None
@@ -41,7 +40,7 @@ def stop_at(sandbox: Sandbox, path: str, *words: str) -> None:
     sandbox.intercept = None
 
 
-def with_users(make: Make, nodes: int) -> Sandbox:
+def with_users(make, nodes):
     sandbox = with_local_documents(make, nodes)
     configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
     put(sandbox, FIRST, "/_users/org.couchdb.user:ann", {})
@@ -49,7 +48,7 @@ def with_users(make: Make, nodes: int) -> Sandbox:
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_an_added_copy_gets_the_newest_local_documents(make_sandbox: Make, is_killed: bool) -> None:
+def test_an_added_copy_gets_the_newest_local_documents(make_sandbox, is_killed):
     sandbox = with_users(make_sandbox, 2)
     sandbox.stop(FIRST)  # as in each rolling restart
     put(sandbox, SECOND, "/orders/_local/cursor", {"at": 2, "_rev": "0-1"})
@@ -63,7 +62,7 @@ def test_an_added_copy_gets_the_newest_local_documents(make_sandbox: Make, is_ki
     assert local_values(sandbox, POD) == {"cursor": 2, "device": 1, "lock": 2}
 
 
-def test_a_moved_copy_gets_nothing_that_most_copies_have_replaced(make_sandbox: Make) -> None:
+def test_a_moved_copy_gets_nothing_that_most_copies_have_replaced(make_sandbox):
     sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/orders/_local/cursor", {"at": 7, "_rev": "0-6"})
     sandbox.stop(FIRST)
@@ -75,7 +74,7 @@ def test_a_moved_copy_gets_nothing_that_most_copies_have_replaced(make_sandbox: 
     assert local_values(sandbox, NEW) == {"cursor": 1}
 
 
-def with_a_lost_source(make: Make) -> tuple[Sandbox, str]:
+def with_a_lost_source(make):
     """Interrupts a move from NEW to POD, removes NEW, and returns the path of the moving file."""
     sandbox = form_cluster(make(4))
     name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in (FIRST, SECOND, NEW)})
@@ -92,9 +91,7 @@ def with_a_lost_source(make: Make) -> tuple[Sandbox, str]:
 
 
 @pytest.mark.parametrize("newer", [FIRST, SECOND])
-def test_a_copy_whose_source_is_gone_gets_the_local_documents_of_all_others(
-    make_sandbox: Make, newer: str
-) -> None:
+def test_a_copy_whose_source_is_gone_gets_the_local_documents_of_all_others(make_sandbox, newer):
     """The two copies that stand in for the source have missed different writes."""
     sandbox, file = with_a_lost_source(make_sandbox)
     for pod in (FIRST, SECOND):
@@ -108,14 +105,14 @@ def test_a_copy_whose_source_is_gone_gets_the_local_documents_of_all_others(
 
 
 def test_a_copy_whose_source_is_gone_gets_a_value_that_one_other_copy_was_still_changing(
-    make_sandbox: Make,
-) -> None:
+    make_sandbox,
+):
     sandbox, file = with_a_lost_source(make_sandbox)
     cursor, readings = f"{file}/_local/cursor", list[Request]()
     for pod in (FIRST, SECOND):
         put(sandbox, pod, cursor, {"at": 2, "_rev": "0-1"})
 
-    def write_before_the_second_comparison(pod: str, request: Request) -> None:
+    def write_before_the_second_comparison(pod, request):
         if pod == SECOND and request.path.endswith(f"{file.split('%2F')[-1]}/_revs_limit"):
             readings.append(request)
             if len(readings) == 3:  # the first reading is for the baseline
@@ -137,7 +134,7 @@ def test_the_next_run_restarts_peruser_after_a_kill(make_sandbox: Make, command:
 
 
 @pytest.mark.parametrize("function", ["old", "new"])
-def test_a_validation_that_changes_during_the_fill(make_sandbox: Make, function: str) -> None:
+def test_a_validation_that_changes_during_the_fill(make_sandbox, function):
     sandbox, path = with_local_documents(make_sandbox, 2), "/orders/_design/rules"
     put(sandbox, FIRST, path, {"validate_doc_update": "old"})
     design = ask(sandbox, FIRST, path) | {"validate_doc_update": function}
@@ -146,7 +143,7 @@ def test_a_validation_that_changes_during_the_fill(make_sandbox: Make, function:
     assert ("`validate_doc_update`: orders." in str(warnings)) is (function == "new")
 
 
-def kill_drain_at_nolb(make: Make) -> Sandbox:
+def kill_drain_at_nolb(make):
     sandbox = with_local_documents(make, 4)
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
     intercept(sandbox, lambda *_: Wire(reset=True) if sandbox.node(NEW).maintenance else None)
@@ -157,7 +154,7 @@ def kill_drain_at_nolb(make: Make) -> Sandbox:
 
 
 @pytest.mark.parametrize("down", [FIRST, SECOND])
-def test_a_cancel_returns_the_pod_while_another_is_down(make_sandbox: Make, down: str) -> None:
+def test_a_cancel_returns_the_pod_while_another_is_down(make_sandbox, down):
     """One failed Kubernetes node can take both the Job and a pod with it."""
     sandbox = kill_drain_at_nolb(make_sandbox)
     stop_pods(sandbox, down)
@@ -165,14 +162,14 @@ def test_a_cancel_returns_the_pod_while_another_is_down(make_sandbox: Make, down
     assert sandbox.ask(NEW, "GET", "/_up")["status"] == "ok"
 
 
-def test_each_command_names_a_pod_that_a_drain_has_left_out(make_sandbox: Make) -> None:
+def test_each_command_names_a_pod_that_a_drain_has_left_out(make_sandbox):
     sandbox = kill_drain_at_nolb(make_sandbox)
     for command in ("run", "plan", "adopt", "check", "check --wait", "check --for serving"):
         assert f"before their restart: {NEW}." in run(sandbox, *command.split()).out, command
     assert f"before their restart: {NEW}." in run(sandbox, pod=FIRST).out
 
 
-def test_a_refill_enables_peruser_again(make_sandbox: Make) -> None:
+def test_a_refill_enables_peruser_again(make_sandbox):
     sandbox = with_users(make_sandbox, 3)
     sandbox.lose_volume(POD)
     configure(sandbox, [POD], "couch_peruser/enable", "false")
@@ -180,7 +177,7 @@ def test_a_refill_enables_peruser_again(make_sandbox: Make) -> None:
     assert ask(sandbox, POD, PERUSER) == "true"
 
 
-def test_a_repeated_adoption_starts_the_replications(make_sandbox: Make) -> None:
+def test_a_repeated_adoption_starts_the_replications(make_sandbox):
     sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/_replicator/backup", {})
     sandbox.rename(namespace="restored")

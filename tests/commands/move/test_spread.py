@@ -8,22 +8,21 @@ import pytest
 
 from tests.support.checks.advice import assert_readable, succeed
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, create_large_database, put, start_in_order
+from tests.support.setups.nodes import ask, create_large_database, put, start_in_order
 from tests.support.setups.places import place, places_of
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure, make_cluster, pass_time, set_zones
 
 FIRST = {("orders", "first")}
 
 
-def zones_in_couchdb(sandbox: Sandbox) -> list[str | None]:
+def zones_in_couchdb(sandbox):
     paths = (f"/_node/_local/_nodes/{node.name}" for node in sandbox.nodes.values())
     return [ask(sandbox, "couchdb-0", path).get("zone") for path in paths]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("field", ["zone", "nodeName"])
-def test_scaling_keeps_each_range_everywhere(make_sandbox: Make, field: str) -> None:
+def test_scaling_keeps_each_range_everywhere(make_sandbox, field):
     sandbox = make_cluster(make_sandbox)
     place(sandbox, "abcab", field)
     for replicas in (5, 3):
@@ -35,7 +34,7 @@ def test_scaling_keeps_each_range_everywhere(make_sandbox: Make, field: str) -> 
 
 
 @pytest.mark.slow
-def test_zones_are_named_as_the_reason_for_uneven_pods(make_sandbox: Make) -> None:
+def test_zones_are_named_as_the_reason_for_uneven_pods(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     create_large_database(sandbox, "main")
     place(sandbox, "abcaa")
@@ -44,9 +43,7 @@ def test_zones_are_named_as_the_reason_for_uneven_pods(make_sandbox: Make) -> No
     )
 
 
-def test_the_spread_is_not_blamed_if_a_new_cluster_has_nothing_worth_moving(
-    make_sandbox: Make,
-) -> None:
+def test_the_spread_is_not_blamed_if_a_new_cluster_has_nothing_worth_moving(make_sandbox):
     """A copy could move from couchdb-0 to couchdb-3 without narrowing the spread."""
     sandbox = form_cluster(make_sandbox(3))
     place(sandbox, "abca", "nodeName")
@@ -55,7 +52,7 @@ def test_the_spread_is_not_blamed_if_a_new_cluster_has_nothing_worth_moving(
 
 
 @pytest.mark.slow
-def test_a_drain_without_a_choice_warns(make_sandbox: Make) -> None:
+def test_a_drain_without_a_choice_warns(make_sandbox):
     sandbox = make_cluster(make_sandbox)
     place(sandbox, "abca")
     succeed(sandbox, "scale --replicas=4")
@@ -68,13 +65,13 @@ def test_a_drain_without_a_choice_warns(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize(("letters", "field"), [("aaaa", "nodeName"), ("aabb", "zone"), ("", "")])
-def test_no_warning_if_no_move_helps(make_sandbox: Make, letters: str, field: str) -> None:
+def test_no_warning_if_no_move_helps(make_sandbox, letters, field):
     sandbox = make_cluster(make_sandbox, 4)
     place(sandbox, letters, field)
     assert "copies_concentrated" not in run(sandbox, "check").problems
 
 
-def test_the_zones_are_shown(make_sandbox: Make) -> None:
+def test_the_zones_are_shown(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     assert "ZONE" not in run(sandbox, "check", "--output=text").out
     place(sandbox, "ab")
@@ -87,9 +84,7 @@ def test_the_zones_are_shown(make_sandbox: Make) -> None:
 @pytest.mark.parametrize(
     ("placement", "expected"), [("a:1,b:2", "abb"), ("a:2,b:2", "aabb"), ("b:1", "aab")]
 )
-def test_older_databases_follow_the_placement(
-    make_sandbox: Make, placement: str, expected: str
-) -> None:
+def test_older_databases_follow_the_placement(make_sandbox, placement, expected):
     """The placement takes priority over spreading the copies, but no copy is dropped for it."""
     sandbox = make_cluster(make_sandbox)
     sandbox.scale(5)
@@ -104,7 +99,7 @@ def test_older_databases_follow_the_placement(
 
 
 @pytest.mark.parametrize("in_pods", [False, True])
-def test_run_sets_the_zones_that_the_placement_names(any_sandbox: Make, in_pods: bool) -> None:
+def test_run_sets_the_zones_that_the_placement_names(any_sandbox, in_pods):
     sandbox = start_in_order(any_sandbox(3, ini={"cluster": {"placement": "a:1,b:1"}}))
     place(sandbox, "abc")
     for pod in sandbox.pods if in_pods else [None]:
@@ -115,7 +110,7 @@ def test_run_sets_the_zones_that_the_placement_names(any_sandbox: Make, in_pods:
     assert (places_of(sandbox, "abc"), run(sandbox).steps) == ({"ab"}, [])
 
 
-def test_run_overwrites_no_zone_and_sets_no_placement(make_sandbox: Make) -> None:
+def test_run_overwrites_no_zone_and_sets_no_placement(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     place(sandbox, "aa")
     assert run(sandbox).steps == []
@@ -133,9 +128,7 @@ def test_run_overwrites_no_zone_and_sets_no_placement(make_sandbox: Make) -> Non
     assert zones_in_couchdb(sandbox) == ["a", "b", "b"]
 
 
-def test_the_first_pod_of_a_rollout_with_a_placement_can_create_databases(
-    make_sandbox: Make,
-) -> None:
+def test_the_first_pod_of_a_rollout_with_a_placement_can_create_databases(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     place(sandbox, "abc")
     sandbox.replace("couchdb-2")

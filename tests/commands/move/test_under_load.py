@@ -7,7 +7,6 @@ import itertools
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
@@ -19,7 +18,7 @@ from tests.support.checks.guard import DRAWS, random_for
 from tests.support.running.fork_server import PAUSES
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.move_trouble import send_slowly
-from tests.support.setups.nodes import Make, ask, put, send_request
+from tests.support.setups.nodes import ask, put, send_request
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.updates import updating
 
@@ -58,7 +57,7 @@ class Clients:
     uploads: set[str] = field(default_factory=set)
     over: threading.Event = field(default_factory=threading.Event)
 
-    def work(self, client: int) -> None:
+    def work(self, client):
         chance = random_for("client", client)
         for number in itertools.count():
             if self.over.is_set():
@@ -69,7 +68,7 @@ class Clients:
                 self.use(writer, reader, database, f"new-{client}-{number}")
             time.sleep(0.01)
 
-    def use(self, writer: str, reader: str, database: str, name: str) -> None:
+    def use(self, writer, reader, database, name):
         path = f"/{database}/{name}"
         written = send_request(self.sandbox, writer, path, "PUT", {"by": writer})
         if written.status_code != 201:  # 202 means that no majority of copies has it
@@ -85,7 +84,7 @@ class Clients:
         edit = {"by": name, "_rev": send_request(self.sandbox, writer, shared).json()["_rev"]}
         self.counts["edits"] += send_request(self.sandbox, writer, shared, "PUT", edit).ok
 
-    def upload(self, client: int) -> None:
+    def upload(self, client):
         """Stores attachments that come slowly, and reads their documents at once."""
         chance = random_for("upload", client)
         for number in itertools.count():
@@ -108,13 +107,13 @@ class Clients:
                     self.read(reader, path)
                 self.uploads.add(path)
 
-    def find(self, pod: str, path: str, name: str, kind: str) -> None:
+    def find(self, pod, path, name, kind):
         answer = send_request(self.sandbox, pod, path, "POST", {"keys": [name]})
         if answer.status_code == 200:
             self.counts[kind] += 1
             self.counts[f"{kind}: wrong"] += not any("id" in row for row in answer.json()["rows"])
 
-    def read(self, pod: str, path: str) -> None:
+    def read(self, pod, path):
         status = send_request(self.sandbox, pod, path).status_code
         self.counts["reads"] += status in (200, 404)
         if status == 404:
@@ -122,7 +121,7 @@ class Clients:
 
 
 @contextmanager
-def run_clients(sandbox: Sandbox) -> Iterator[Clients]:
+def run_clients(sandbox):
     clients, before = Clients(sandbox), conflicts(sandbox)
     threads = [threading.Thread(target=clients.work, args=(n,)) for n in range(CLIENTS)]
     threads += [threading.Thread(target=clients.upload, args=(n,)) for n in range(CLIENTS)]
@@ -141,13 +140,13 @@ def run_clients(sandbox: Sandbox) -> Iterator[Clients]:
     assert clients.wrong == []
 
 
-def conflicts(sandbox: Sandbox) -> int:
+def conflicts(sandbox):
     """Returns the number of conflicting revisions of the shared documents."""
     documents = [ask(sandbox, "couchdb-0", f"{path}?conflicts=true") for path in SHARED]
     return sum(len(document.get("_conflicts", ())) for document in documents)
 
 
-def run_with_kills(sandbox: Sandbox, *words: str) -> None:
+def run_with_kills(sandbox, *words):
     """Kills the command at random moments, and once a node. Then runs the command to its end.
     This last run has to take over the lease of the killed run by itself."""
     chance = random_for(words)
@@ -165,7 +164,7 @@ def run_with_kills(sandbox: Sandbox, *words: str) -> None:
     ended.expect(0)
 
 
-def assert_copies_on(sandbox: Sandbox, pods: set[str]) -> None:
+def assert_copies_on(sandbox, pods):
     """Asserts that exactly these pods have copies, and that files and shard maps agree."""
     names = {ask(sandbox, pod, "/_node/_local")["name"]: pod for pod in sandbox.pods}
     expected: dict[str, set[str]] = {pod: set() for pod in sandbox.pods}
@@ -183,7 +182,7 @@ def assert_copies_on(sandbox: Sandbox, pods: set[str]) -> None:
 
 
 @pytest.mark.moves
-def test_data_is_moved_without_errors_or_losses(real_sandbox: Make) -> None:
+def test_data_is_moved_without_errors_or_losses(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     docs = [{"_id": f"d{number}", "text": "x" * 500} for number in range(BULK)]
     for name in DATABASES:

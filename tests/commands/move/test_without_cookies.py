@@ -7,7 +7,7 @@ Without sessions they must still succeed, and a move must warn that they do not 
 import pytest
 
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, create_documents, has_equal_copies
+from tests.support.setups.nodes import create_documents, has_equal_copies
 from tests.support.setups.places import place
 from tests.support.setups.scaling import assert_data_on, with_data
 
@@ -15,7 +15,7 @@ HANDLERS = {"authentication_handlers": "{couch_httpd_auth, default_authenticatio
 NO_COOKIES = {"chttpd": HANDLERS}
 
 
-def test_run_copies_stalled_shard_maps(make_sandbox: Make) -> None:
+def test_run_copies_stalled_shard_maps(make_sandbox):
     sandbox = with_data(make_sandbox, 3, ini=NO_COOKIES)
     sandbox.slow_down_maps(1e6)
     sandbox.scale(4)
@@ -23,14 +23,14 @@ def test_run_copies_stalled_shard_maps(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_an_installation_in_zones(make_sandbox: Make) -> None:
+def test_an_installation_in_zones(make_sandbox):
     sandbox = make_sandbox(5, ini=NO_COOKIES)
     place(sandbox, "abcab")
     assert "copy_shards" in run(sandbox, "scale", "--phase=after").expect(0).step_kinds
 
 
 @pytest.mark.slow
-def test_a_scale_up_without_cookies_moves_data_and_warns(make_sandbox: Make) -> None:
+def test_a_scale_up_without_cookies_moves_data_and_warns(make_sandbox):
     sandbox = with_data(make_sandbox, 3, ini=NO_COOKIES)
     warnings = run(sandbox, "scale", "--replicas=4").expect(0).json["warnings"]
     assert "this run's requests do not expire" in str(warnings)
@@ -40,7 +40,7 @@ def test_a_scale_up_without_cookies_moves_data_and_warns(make_sandbox: Make) -> 
 @pytest.mark.slow
 @pytest.mark.moves
 @pytest.mark.parametrize("section", ["chttpd", "httpd"])
-def test_data_moves_on_real_nodes(real_sandbox: Make, section: str) -> None:
+def test_data_moves_on_real_nodes(real_sandbox, section):
     sandbox = form_cluster(real_sandbox(1, ini={section: HANDLERS}))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.scale(2)

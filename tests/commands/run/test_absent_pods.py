@@ -4,24 +4,21 @@ An absent member could hold the right values, so the running nodes must not outv
 that is still Pending holds none, so the other nodes get their settings without waiting for it.
 """
 
-from collections.abc import Sequence
-
 import pytest
 
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, ask, start_pod, stop_pods
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, start_pod, stop_pods
 from tests.support.setups.situations import QUICK, configure, make_cluster
 
 
-def shared(sandbox: Sandbox, pods: Sequence[str]) -> set[tuple[str | None, ...]]:
+def shared(sandbox, pods):
     """Returns the different triples of UUID, session secret and password hash."""
     keys = (("couchdb", "uuid"), ("chttpd_auth", "secret"), ("admins", "admin"))
     configs = [ask(sandbox, pod, "/_node/_local/_config") for pod in pods]
     return {tuple(config.get(part, {}).get(key) for part, key in keys) for config in configs}
 
 
-def test_a_pending_new_pod_does_not_hold_up_the_settings(newest_or_real: Make) -> None:
+def test_a_pending_new_pod_does_not_hold_up_the_settings(newest_or_real):
     sandbox = make_cluster(newest_or_real, secret="")
     right = shared(sandbox, sandbox.pods)
     sandbox.scale(5, running=False)
@@ -31,7 +28,7 @@ def test_a_pending_new_pod_does_not_hold_up_the_settings(newest_or_real: Make) -
     assert shared(sandbox, sandbox.pods[:4]) == right
 
 
-def test_a_restarted_node_does_not_outvote_an_absent_one(newest_or_real: Make) -> None:
+def test_a_restarted_node_does_not_outvote_an_absent_one(newest_or_real):
     sandbox = make_cluster(newest_or_real, 2)
     uuid = ask(sandbox, "couchdb-0", "/")["uuid"]
     stop_pods(sandbox, "couchdb-0")
@@ -46,7 +43,7 @@ def test_a_restarted_node_does_not_outvote_an_absent_one(newest_or_real: Make) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "setting"), [(3, "couchdb/uuid"), (5, "chttpd_auth/secret")])
-def test_a_change_on_most_nodes_is_kept(newest_or_real: Make, nodes: int, setting: str) -> None:
+def test_a_change_on_most_nodes_is_kept(newest_or_real, nodes, setting):
     sandbox = make_cluster(newest_or_real, nodes, secret="")
     *absent, present = sandbox.pods[: nodes // 2 + 1]
     configure(sandbox, [*absent, present], setting, "a" * 32)

@@ -4,9 +4,7 @@ Hypothesis generates the states, to find combinations that no handwritten case c
 never end, a dangerous step, or a problem that cannot be put into a short message.
 """
 
-from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 import pytest
 from hypothesis import given, note
@@ -15,7 +13,6 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import Copies, CopyState
 from couchdiscover.cluster.nodes import SECRET, Config, MaintenanceOwner, MemberSettings, Node
-from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.adopt.plan import AdoptionRecord, remaining_adoption
 from couchdiscover.commands.run.plan import plan_statefulset, remaining_stages
 from couchdiscover.commands.run.readiness import decide_readiness
@@ -68,7 +65,7 @@ class Made:
 class World:
     """Nodes as they are, and what becomes of them by steps and by time."""
 
-    def __init__(self, pods: Sequence[Made], finished: frozenset[int], holding: frozenset[int]):
+    def __init__(self, pods, finished, holding):
         self.nodes: dict[str, Node] = {}
         self.unavailable = {
             f"couchdb-{n}": each.unavailable for n, each in enumerate(pods) if each.unavailable
@@ -89,11 +86,11 @@ class World:
             )
 
     @property
-    def up(self) -> list[Node]:
+    def up(self):
         """The nodes that answer."""
         return [each for pod, each in self.nodes.items() if pod not in self.unavailable]
 
-    def seen(self, own: int | None) -> Observation:
+    def seen(self, own):
         """What a run sees. A join would hide documents if a member lacks a map."""
         added = frozenset(self.added.setdefault(own, set()))
         found = observation(*self.up, size=len(self.nodes), own_pod=own, added=added)
@@ -110,7 +107,7 @@ class World:
             missing_maps={n.pod: missing[n.pod] for n in found.target_nodes if missing.get(n.pod)},
         )
 
-    def take(self, step: Step, own: int | None) -> None:
+    def take(self, step, own):
         """Has a step succeed."""
         found, identity = self.nodes[step.pod], {}
         match step:
@@ -130,7 +127,7 @@ class World:
         config = Config({**found.config.fingerprints, **identity})
         self.nodes[step.pod] = replace(found, config=config)
 
-    def wait(self) -> None:
+    def wait(self):
         """Late pods come, and members learn what any of them knows: one shard map at a time."""
         self.unavailable = {
             pod: left - (left < 9) for pod, left in self.unavailable.items() if left != 1
@@ -150,7 +147,7 @@ class World:
                 )
 
 
-def checked(seen: Observation, step: Step) -> Step:
+def checked(seen, step):
     """Asserts that a step is not dangerous."""
     note(f"{seen.own_pod}: {step}")
     found, other = seen.node(step.pod), seen.node(step.source_pod)
@@ -178,9 +175,7 @@ join_names = st.frozensets(st.integers(0, 3), max_size=2)
 
 @pytest.mark.slow
 @given(st.lists(made, min_size=1, max_size=5), join_names, join_names, st.booleans())
-def test_any_observation_leads_to_a_finite_number_of_steps(
-    pods: list[Made], finished: frozenset[int], holding: frozenset[int], by_pod: bool
-) -> None:
+def test_any_observation_leads_to_a_finite_number_of_steps(pods, finished, holding, by_pod):
     """The steps come to an end, both with one run for all pods and with pods that take turns."""
     world = World(pods, finished, holding)
     refused, quiet, taken = False, 0, list[type[Step]]()
@@ -220,7 +215,7 @@ VOLUME_MARKERS = (
 )
 
 
-def facts(**values: Sequence[object]) -> st.SearchStrategy[dict[str, Any]]:
+def facts(**values):
     """Some of these values by their fields, where the others are as usual."""
     each = [(field, value) for field, several in values.items() for value in several]
     return st.lists(st.sampled_from(each), max_size=5).map(dict)
@@ -268,9 +263,7 @@ LOOK = facts(
 
 
 @given(st.lists(NODE, max_size=3), LOOK)
-def test_any_observation_gives_short_messages_and_steps_for_responding_pods(
-    changes: list[dict[str, Any]], more: dict[str, Any]
-) -> None:
+def test_any_observation_gives_short_messages_and_steps_for_responding_pods(changes, more):
     everybody = cluster(0, 1, 2)
     seen = observation(
         *(replace(each, **odd) for each, odd in zip(everybody, changes, strict=False)), **more

@@ -12,14 +12,13 @@ import requests
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import SECRET, Config
-from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run import steps
 from couchdiscover.commands.run.apply import apply_steps
 from couchdiscover.commands.run.creation_lock import CreationLock
 from couchdiscover.engine.steps import Outcome, StepResult
 from couchdiscover.net.address import Address
 from tests.support.stubs.observations import DEAD, RANGE, database, name, node, observation
-from tests.support.stubs.scripted import Answers, ScriptedNodes, error, rows
+from tests.support.stubs.scripted import ScriptedNodes, error, rows
 
 POD = "couchdb-0"
 CONFIG, NODES = "/_node/_local/_config", "/_node/_local/_nodes"
@@ -30,9 +29,7 @@ NEW_NODES = observation(node(0), node(1))
 class Applied:
     """Applies a step, and keeps its ``outcome``, its ``warnings`` and the ``bodies`` it sent."""
 
-    def __init__(
-        self, step: steps.RunStep, answers: Answers, seen: Observation = NEW_NODES
-    ) -> None:
+    def __init__(self, step, answers, seen=NEW_NODES):
         nodes = ScriptedNodes(seen, answers)
         self.bodies, self.warnings = nodes.bodies, list[str]()
         session: Any = SimpleNamespace(
@@ -54,7 +51,7 @@ class Applied:
         pytest.param(500, "{error,enospc}", True, True, id="no retry helps against a full volume"),
     ],
 )
-def test_what_an_error_means(status: int, reason: str, failed: bool, final: bool) -> None:
+def test_what_an_error_means(status, reason, failed, final):
     outcome = Applied(steps.EnableCluster(POD), {SET_UP: error(status, "error", reason)}).outcome
     assert bool(outcome.failure) == failed
     assert (outcome.result is StepResult.FAILED_FOR_GOOD) == final
@@ -69,13 +66,13 @@ def test_what_an_error_means(status: int, reason: str, failed: bool, final: bool
         pytest.param("127.0.0.1", True, "::", id="a pod with only IPv6, asked over loopback"),
     ],
 )
-def test_where_a_node_listens(host: str, ipv6_only: bool, bind_address: str) -> None:
+def test_where_a_node_listens(host, ipv6_only, bind_address):
     seen = observation(node(0, address=Address(host, 5984)), ipv6_only=ipv6_only)
     body = Applied(steps.EnableCluster(POD), {}, seen).bodies[SET_UP]
     assert body["bind_address"] == bind_address
 
 
-def test_the_session_secret_of_an_old_release_is_kept() -> None:
+def test_the_session_secret_of_an_old_release_is_kept():
     answers = {f"GET {CONFIG}": {"couch_httpd_auth": {"secret": "from 3.1"}}}
     bodies = Applied(steps.SetSessionSecret(POD), answers).bodies
     assert bodies == {f"PUT {CONFIG}/chttpd_auth/secret": "from 3.1"}
@@ -90,7 +87,7 @@ def test_the_session_secret_of_an_old_release_is_kept() -> None:
         pytest.param(error(500, "timeout"), "true", None, id="another failure"),
     ],
 )
-def test_which_settings_count_as_unsaved(answer: object, shown: str, unsaved: str | None) -> None:
+def test_which_settings_count_as_unsaved(answer, shown, unsaved):
     in_turn = iter([answer, "true"])
     answers = {
         f"PUT {CONFIG}/couch_peruser/enable": lambda _: next(in_turn),
@@ -110,8 +107,8 @@ def test_which_settings_count_as_unsaved(answer: object, shown: str, unsaved: st
     ],
 )
 def test_restoring_the_uuid_warns_only_if_it_replaces_a_value(
-    present: str, replaces: bool, is_written: bool, warnings: int
-) -> None:
+    present, replaces, is_written, warnings
+):
     seen = observation(node(0, config=Config({}, uuid="observed")))
     answers = {f"GET {CONFIG}": {"couchdb": {"uuid": present}}}
     applied = Applied(steps.RestoreUuid(POD, "former", replaces), answers, seen)
@@ -136,7 +133,7 @@ DELETION = {f"DELETE {NODES}/{DEAD}": None}
         pytest.param([NEW], {}, id="another run was faster"),
     ],
 )
-def test_removing_an_old_name(documents: list[dict[str, str]], bodies: object) -> None:
+def test_removing_an_old_name(documents, bodies):
     membership = {"all_nodes": [name(0)], "cluster_nodes": [name(0), DEAD]}
     answers = {f"GET {NODES}/_all_docs": rows(*documents), "GET /_membership": membership}
     assert Applied(steps.RemoveOldName(POD, DEAD, name(0)), answers).bodies == bodies
@@ -154,7 +151,7 @@ FILE = f"/_node/_local/{DUPLICATE.file(RANGE).path}"
         pytest.param(False, ".1600000000", False, id="the file was never created"),
     ],
 )
-def test_deleting_an_empty_database(has_file: bool, suffix: str, deletes_file: bool) -> None:
+def test_deleting_an_empty_database(has_file, suffix, deletes_file):
     seen = observation(
         node(0, maps=[DUPLICATE]) if has_file else node(0, maps=[DUPLICATE], files=()),
         node(1),
@@ -176,7 +173,7 @@ def test_deleting_an_empty_database(has_file: bool, suffix: str, deletes_file: b
         pytest.param({"unsaved": "500"}, True, id="another setting in the same section"),
     ],
 )
-def test_when_the_creation_lock_is_free(entries: dict[str, str], is_free: bool) -> None:
+def test_when_the_creation_lock_is_free(entries, is_free):
     answers = {
         "GET /_node/_local/_system": {"uptime": 100},
         f"GET {CONFIG}": {"couchdiscover": entries},
@@ -194,9 +191,7 @@ def test_when_the_creation_lock_is_free(entries: dict[str, str], is_free: bool) 
         pytest.param([], {}, id="a new document would add a member"),
     ],
 )
-def test_a_zone_is_set_only_on_an_existing_member_without_one(
-    documents: list[dict[str, str]], bodies: object
-) -> None:
+def test_a_zone_is_set_only_on_an_existing_member_without_one(documents, bodies):
     answers = {f"GET {NODES}/_all_docs": rows(*documents)}
     assert Applied(steps.SetZone(POD, "couchdb-1", "a"), answers).bodies == bodies
 
@@ -208,14 +203,14 @@ def test_a_zone_is_set_only_on_an_existing_member_without_one(
         pytest.param(steps.SyncSettings(POD, "couchdb-1", (SECRET,)), id="a restarted source"),
     ],
 )
-def test_nothing_is_written_if_the_secret_has_changed_meanwhile(step: steps.RunStep) -> None:
+def test_nothing_is_written_if_the_secret_has_changed_meanwhile(step):
     applied = Applied(step, {f"GET {CONFIG}": {"chttpd_auth": {"secret": "newer"}}})
     assert applied.outcome.failure
     assert applied.bodies == {}
 
 
-def test_a_step_without_an_answer_could_still_take_effect() -> None:
-    def stay_silent(_: object) -> None:
+def test_a_step_without_an_answer_could_still_take_effect():
+    def stay_silent(_):
         raise requests.ReadTimeout
 
     outcome = Applied(steps.EnableCluster(POD), {SET_UP: stay_silent}).outcome

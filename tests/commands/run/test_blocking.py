@@ -6,7 +6,6 @@ hook kills it, so advising a Job there would leave the operator stuck.
 
 import pytest
 
-from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run.readiness import decide_readiness
 from couchdiscover.engine.verdicts import Confirm, Refuse
 from tests.support.stubs.observations import DEAD, RANGE, database, member, node, observation
@@ -78,15 +77,13 @@ AGAIN = "Create the StatefulSet again (--cascade=orphan)"
         ),
     ],
 )
-def test_a_blocked_pod_advises_a_way_to_adopt_that_fits_its_setup(
-    seen: Observation, advice: str
-) -> None:
+def test_a_blocked_pod_advises_a_way_to_adopt_that_fits_its_setup(seen, advice):
     verdict = decide_readiness(seen)
     assert isinstance(verdict, Refuse)
     assert str(verdict.error).partition("Delete nothing. ")[2] == advice
 
 
-def test_a_renamed_pod_looks_again_while_shard_maps_differ() -> None:
+def test_a_renamed_pod_looks_again_while_shard_maps_differ():
     seen = observation(
         member(0, 1, maps=[OLD_MAP], files=OLD_FILES),
         member(1, 0),

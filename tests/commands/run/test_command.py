@@ -8,15 +8,13 @@ from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover.engine.runner import TRIES
 from couchdiscover_sandbox.http import Request, Response
 from couchdiscover_sandbox.testbed import API
-from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, fail_requests, intercept
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import fail_requests, intercept
 
 POD = "couchdb-0"
 
 
-def run_without_kubernetes(sandbox: Sandbox, timeout: str = "1s", pod: str | None = POD) -> Result:
+def run_without_kubernetes(sandbox, timeout="1s", pod=POD):
     intercept(sandbox, fail_requests(API, path="/", status=503))
     user, password = sandbox.deployment.user, sandbox.deployment.password
     return run(
@@ -24,7 +22,7 @@ def run_without_kubernetes(sandbox: Sandbox, timeout: str = "1s", pod: str | Non
     )
 
 
-def test_without_kubernetes_only_a_verified_member_becomes_ready(make_sandbox: Make) -> None:
+def test_without_kubernetes_only_a_verified_member_becomes_ready(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     run_without_kubernetes(sandbox).expect(0, "because its node is a member")
     run_without_kubernetes(sandbox, pod=None).expect(4)  # a Job has no node of its own
@@ -33,23 +31,23 @@ def test_without_kubernetes_only_a_verified_member_becomes_ready(make_sandbox: M
     run_without_kubernetes(sandbox).expect(4)
 
 
-def test_without_kubernetes_a_node_without_peers_stays_out(make_sandbox: Make) -> None:
+def test_without_kubernetes_a_node_without_peers_stays_out(make_sandbox):
     run_without_kubernetes(form_cluster(make_sandbox(1))).expect(4)
 
 
-def test_without_kubernetes_a_member_without_users_stays_out(make_sandbox: Make) -> None:
+def test_without_kubernetes_a_member_without_users_stays_out(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     sandbox.ask(POD, "DELETE", "/_users")
     run_without_kubernetes(sandbox).expect(4)
 
 
-def ignore_writes(_: str, request: Request) -> Response | None:
+def ignore_writes(_, request):
     if not request.is_write or request.path == "/_session":
         return None
     return Response(200, '""') if "/_config/" in request.path else Response(201, {"ok": True})
 
 
-def test_only_a_pod_goes_on_without_the_shared_settings(make_sandbox: Make) -> None:
+def test_only_a_pod_goes_on_without_the_shared_settings(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     sandbox.restart(POD)
     intercept(sandbox, ignore_writes)
@@ -58,11 +56,11 @@ def test_only_a_pod_goes_on_without_the_shared_settings(make_sandbox: Make) -> N
     assert "Failed to copy shared settings" in str(warnings)
 
 
-def fail_first_settings(sandbox: Sandbox, failures: int) -> list[Request]:
+def fail_first_settings(sandbox, failures):
     """Fails the first writes of a setting, and returns a list that collects all such writes."""
     writes = list[Request]()
 
-    def fail(_: str, request: Request) -> Response | None:
+    def fail(_, request):
         if request.method != "PUT" or "/_config/" not in request.path:
             return None
         writes.append(request)
@@ -72,7 +70,7 @@ def fail_first_settings(sandbox: Sandbox, failures: int) -> list[Request]:
     return writes
 
 
-def test_a_step_that_was_reported_as_failed_is_not_sent_again(make_sandbox: Make) -> None:
+def test_a_step_that_was_reported_as_failed_is_not_sent_again(make_sandbox):
     """If it then succeeded, the warning would be wrong."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.replace(POD)
@@ -81,14 +79,14 @@ def test_a_step_that_was_reported_as_failed_is_not_sent_again(make_sandbox: Make
     assert len(writes) == TRIES
 
 
-def test_a_session_secret_that_the_setup_needs_is_tried_until_it_is_set(make_sandbox: Make) -> None:
+def test_a_session_secret_that_the_setup_needs_is_tried_until_it_is_set(make_sandbox):
     sandbox = make_sandbox(2, secret=False)
     writes = fail_first_settings(sandbox, 2 * TRIES + 1)
     run(sandbox, pod="couchdb-1").expect(0)
     assert len(writes) > 2 * TRIES + 1
 
 
-def test_a_pod_does_not_go_on_without_joining(make_sandbox: Make) -> None:
+def test_a_pod_does_not_go_on_without_joining(make_sandbox):
     sandbox = make_sandbox(2)
     intercept(sandbox, ignore_writes)
     run(sandbox, "--timeout=30s", pod="couchdb-1").expect(3, "but nothing changed")

@@ -6,24 +6,22 @@ ends too early, and against one that a dead run holds forever.
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Wire
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.running.scheduler import Scheduler
-from tests.support.setups.nodes import Make, ask, assert_ready, finish_setup
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, assert_ready, finish_setup
 
 ENTRIES = "/_node/_local/_config/couchdiscover"
 BUSY = "another request could still be setting up the cluster"
 
 
-def creates_database(request: Request) -> bool:
+def creates_database(request):
     paths = ("/_cluster_setup", "/_users", "/_replicator", "/orders")
     return request.is_write and request.path in paths
 
 
-def lose_releases(sandbox: Sandbox) -> None:
-    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+def lose_releases(sandbox):
+    def intercept(_pod, request, proceed):
         return Wire(reset=True) if request.method == "DELETE" else proceed()
 
     sandbox.intercept = intercept
@@ -31,7 +29,7 @@ def lose_releases(sandbox: Sandbox) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("missing", ["all", "_replicator", "orders"])
-def test_two_jobs_take_turns(make_sandbox: Make, missing: str) -> None:
+def test_two_jobs_take_turns(make_sandbox, missing):
     """Both find the lock free, and write their entries at the same moment."""
     sandbox = make_sandbox(3)
     if missing != "all":
@@ -41,7 +39,7 @@ def test_two_jobs_take_turns(make_sandbox: Make, missing: str) -> None:
     scheduler = Scheduler(sandbox)
     entries, creating, overlaps = list[str](), list[str](), list[str]()
 
-    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(_pod, request, proceed):
         if request.method == "PUT" and request.path.startswith(ENTRIES):
             entries.append(request.path)
             scheduler.wait_until(lambda: len(entries) > 1)
@@ -65,11 +63,11 @@ def test_two_jobs_take_turns(make_sandbox: Make, missing: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_is_not_finished_again(make_sandbox: Make) -> None:
+def test_a_cluster_is_not_finished_again(make_sandbox):
     """Another run finishes it after the observation. CouchDB would copy the settings again."""
     sandbox = make_sandbox(3)
 
-    def intercept(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(_pod, request, proceed):
         if request.method == "PUT" and request.path.startswith(ENTRIES):
             finish_setup(sandbox, "couchdb-0")
         return proceed()
@@ -80,7 +78,7 @@ def test_a_cluster_is_not_finished_again(make_sandbox: Make) -> None:
     assert sum(creates_database(each.request) for each in ended.requests) == 1
 
 
-def test_a_lock_that_is_not_released_expires(make_sandbox: Make) -> None:
+def test_a_lock_that_is_not_released_expires(make_sandbox):
     sandbox = make_sandbox(3)
     lose_releases(sandbox)
     form_cluster(sandbox)
@@ -94,7 +92,7 @@ def test_a_lock_that_is_not_released_expires(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_the_lock_stays_after_a_request_without_an_answer(make_sandbox: Make) -> None:
+def test_the_lock_stays_after_a_request_without_an_answer(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.intercept = lambda _, request, proceed: (
         Wire(reset=True) if creates_database(request) else proceed()
@@ -105,10 +103,10 @@ def test_the_lock_stays_after_a_request_without_an_answer(make_sandbox: Make) ->
 
 
 @pytest.mark.slow
-def test_the_lock_lasts_for_many_slow_requests(make_sandbox: Make) -> None:
+def test_the_lock_lasts_for_many_slow_requests(make_sandbox):
     sandbox, is_locked = form_cluster(make_sandbox(3)), list[bool]()
 
-    def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def intercept(pod, request, proceed):
         if request.method == "PUT" and request.path.startswith("/db-"):
             sandbox.network.skip(3)
             uptime = ask(sandbox, pod, "/_node/_local/_system")["uptime"]
@@ -122,7 +120,7 @@ def test_the_lock_lasts_for_many_slow_requests(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_simultaneous_jobs_leave_no_conflicts(real_sandbox: Make) -> None:
+def test_simultaneous_jobs_leave_no_conflicts(real_sandbox):
     """With more nodes than copies, CouchDB chooses other nodes for each request."""
     sandbox = real_sandbox(4)
     for turn in range(3):

@@ -3,35 +3,31 @@
 These tests guard against a dry run that writes, waits, or differs from the real run.
 """
 
-from collections.abc import Callable
-
 import pytest
 
-from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, finish_setup
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import finish_setup
 
 
-def steps(ended: Result) -> list[dict[str, object]]:
+def steps(ended):
     """Returns the steps without their messages. Asserts that each step has a message."""
     assert all(step["message"] for step in ended.json["steps"])
     return [{**step, "message": None} for step in ended.json["steps"]]
 
 
-def scaled_up(make: Make) -> Sandbox:
+def scaled_up(make):
     sandbox = form_cluster(make(1))
     sandbox.scale(3)
     return sandbox
 
 
-def finished_too_early(make: Make) -> Sandbox:
+def finished_too_early(make):
     sandbox = make(3)
     finish_setup(sandbox, "couchdb-1")
     return sandbox
 
 
-def restarted(make: Make) -> Sandbox:
+def restarted(make):
     sandbox = form_cluster(make(3, secret=False))
     for pod in sandbox.pods:
         sandbox.restart(pod)
@@ -49,9 +45,7 @@ def restarted(make: Make) -> Sandbox:
     ],
     ids=["one", "without a secret", "scaled up", "finished too early", "restarted"],
 )
-def test_run_takes_exactly_the_steps_that_the_dry_run_listed(
-    make_sandbox: Make, situation: Callable[[Make], Sandbox]
-) -> None:
+def test_run_takes_exactly_the_steps_that_the_dry_run_listed(make_sandbox, situation):
     sandbox = situation(make_sandbox)
     told = run(sandbox, "plan")
     told.expect(3, result="incomplete", written=set())
@@ -61,13 +55,13 @@ def test_run_takes_exactly_the_steps_that_the_dry_run_listed(
     nothing.expect(0, result="done", steps=[])
 
 
-def test_in_a_pod_it_is_that_pods_plan(make_sandbox: Make) -> None:
+def test_in_a_pod_it_is_that_pods_plan(make_sandbox):
     sandbox = make_sandbox(3)
     assert run(sandbox, "plan", pod="couchdb-1").steps == ["add_node couchdb-1"]
     assert len(run(sandbox, "plan", "--scope", "statefulset", pod="couchdb-1").steps) == 3
 
 
-def test_a_dry_run_does_not_wait_for_a_stopped_pod(make_sandbox: Make) -> None:
+def test_a_dry_run_does_not_wait_for_a_stopped_pod(make_sandbox):
     """A real run would wait for the stopped pod."""
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-1")

@@ -5,13 +5,13 @@ its pod's run has ended, or a command takes the mode for the operator's.
 """
 
 import itertools
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from functools import partial
 
 import pytest
 
-from couchdiscover_sandbox.http import Answer, Request, Wire
-from couchdiscover_sandbox.testbed import API, Phase, Proceed
+from couchdiscover_sandbox.http import Wire
+from couchdiscover_sandbox.testbed import API
 from tests.support.checks.guard import Guard
 from tests.support.running.in_process import run_here
 from tests.support.running.processes import PASSWORD
@@ -19,7 +19,6 @@ from tests.support.running.runs import run, start
 from tests.support.running.scheduler import KILLED, Scheduler, run_together
 from tests.support.setups.nodes import (
     DOCUMENTS,
-    Make,
     ask,
     fail_requests,
     intercept,
@@ -39,7 +38,7 @@ MODE = "/_node/_local/_config/couchdb/maintenance_mode"
 QUICK = "--timeout=3s"
 
 
-def assert_opens_again(sandbox: Sandbox, pod: str, *words: str) -> None:
+def assert_opens_again(sandbox, pod, *words):
     """Restarts CouchDB's container, after which the container ``reopen`` executes ``run``."""
     assert is_open(sandbox, pod)
     sandbox.restart(pod)
@@ -48,7 +47,7 @@ def assert_opens_again(sandbox: Sandbox, pod: str, *words: str) -> None:
     assert is_open(sandbox, pod)
 
 
-def new_nodes(make: Make, size: int) -> Sandbox:
+def new_nodes(make, size):
     sandbox = make(size)
     for pod in sandbox.pods:
         start_like_the_chart(sandbox, pod, empty=True)
@@ -58,7 +57,7 @@ def new_nodes(make: Make, size: int) -> Sandbox:
 # --- a kill and a restart at every step ---
 
 
-def first_installation(make: Make) -> Sandbox:
+def first_installation(make):
     """The last pod starts, after a Job has opened and joined the others."""
     sandbox = make(3)
     for pod in sandbox.pods[:2]:
@@ -67,20 +66,20 @@ def first_installation(make: Make) -> Sandbox:
     return sandbox
 
 
-def scale_up(make: Make) -> Sandbox:
+def scale_up(make):
     sandbox = with_replicated_orders(make, 2)
     sandbox.scale(3)
     start_like_the_chart(sandbox, POD, empty=True)
     return sandbox
 
 
-def lost_volume(make: Make) -> Sandbox:
+def lost_volume(make):
     sandbox = with_replicated_orders(make)
     start_like_the_chart(sandbox, POD, empty=True)
     return sandbox
 
 
-def serves_empty_copy(sandbox: Sandbox) -> bool:
+def serves_empty_copy(sandbox):
     node = sandbox.node(POD)
     orders = node.map_of("orders")
     if (
@@ -102,7 +101,7 @@ ACCIDENTS: dict[str, Accident] = {
 SITUATIONS = [first_installation, scale_up, lost_volume]
 
 
-def finish_start(sandbox: Sandbox) -> None:
+def finish_start(sandbox):
     """Repeats ``run`` as Kubernetes does, and checks that the node serves for good."""
     run(sandbox, pod=POD).expect(0)
     assert not serves_empty_copy(sandbox)
@@ -113,9 +112,7 @@ def finish_start(sandbox: Sandbox) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("accident", ACCIDENTS)
 @pytest.mark.parametrize("situation", SITUATIONS)
-def test_a_run_is_killed_after_each_write(
-    make_sandbox: Make, situation: Callable[[Make], Sandbox], accident: str
-) -> None:
+def test_a_run_is_killed_after_each_write(make_sandbox, situation, accident):
     for writes in itertools.count():
         sandbox = situation(make_sandbox)
         guard = Guard(sandbox)
@@ -131,15 +128,13 @@ def test_a_run_is_killed_after_each_write(
     assert writes > 2
 
 
-def restarting_before_each_request(
-    make: Make, situation: Callable[[Make], Sandbox]
-) -> Iterator[Sandbox]:
+def restarting_before_each_request(make, situation):
     """Yields sandboxes in which CouchDB restarts before the first request to it, the second, and so
     on, until a run has ended without a restart."""
     for moment in itertools.count():
         sandbox, requests = situation(make), itertools.count()
 
-        def restart(pod: str, _: Request, proceed: Proceed) -> Answer:
+        def restart(pod, _, proceed):
             if pod == POD and next(requests) == moment:  # noqa: B023 - used before the next round
                 sandbox.node(POD).wipe(data=False, config=False)  # noqa: B023
             assert not serves_empty_copy(sandbox)  # noqa: B023
@@ -155,9 +150,7 @@ def restarting_before_each_request(
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("situation", SITUATIONS)
-def test_couchdb_restarts_before_each_request_of_a_run(
-    make_sandbox: Make, situation: Callable[[Make], Sandbox]
-) -> None:
+def test_couchdb_restarts_before_each_request_of_a_run(make_sandbox, situation):
     for sandbox in restarting_before_each_request(make_sandbox, situation):
         # No promise of the exit code is checked, because a restart after the last reading closes
         # the node again. The container `reopen` then executes another run.
@@ -170,14 +163,14 @@ def test_couchdb_restarts_before_each_request_of_a_run(
 # --- new volumes ---
 
 
-def watch_up(sandbox: Sandbox, pods: Iterable[str]) -> set[str]:
+def watch_up(sandbox, pods):
     """Returns a set that collects the pods whose ``/_up`` succeeds before they know ``_users``.
 
     An image such as Budibase's would create that database at such a moment.
     """
     too_early = set[str]()
 
-    def look(_pod: str, _request: Request) -> None:
+    def look(_pod, _request):
         nodes = {pod: sandbox.node(pod) for pod in pods}
         lacking = (pod for pod, node in nodes.items() if node.map_of("_users") is None)
         too_early.update(pod for pod in lacking if nodes[pod].maintenance not in ("true", "nolb"))
@@ -187,9 +180,7 @@ def watch_up(sandbox: Sandbox, pods: Iterable[str]) -> set[str]:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_the_pods_of_a_first_installation_are_up_only_after_it_is_finished(
-    make_sandbox: Make, size: int
-) -> None:
+def test_the_pods_of_a_first_installation_are_up_only_after_it_is_finished(make_sandbox, size):
     sandbox = new_nodes(make_sandbox, size)
     too_early = watch_up(sandbox, sandbox.pods)
     for ended in run_together(sandbox, sandbox.pods):
@@ -201,9 +192,7 @@ def test_the_pods_of_a_first_installation_are_up_only_after_it_is_finished(
 
 
 @pytest.mark.parametrize("pod", [POD, None], ids=["in the pod", "in a Job"])
-def test_a_new_pod_is_up_only_when_it_has_the_shard_maps(
-    make_sandbox: Make, pod: str | None
-) -> None:
+def test_a_new_pod_is_up_only_when_it_has_the_shard_maps(make_sandbox, pod):
     sandbox = scale_up(make_sandbox)
     too_early = watch_up(sandbox, [POD])
     sandbox.slow_down_maps(5)
@@ -216,9 +205,7 @@ def test_a_new_pod_is_up_only_when_it_has_the_shard_maps(
     assert_opens_again(sandbox, POD)
 
 
-def test_pods_in_order_are_up_only_when_they_know_the_databases_of_the_first(
-    make_sandbox: Make,
-) -> None:
+def test_pods_in_order_are_up_only_when_they_know_the_databases_of_the_first(make_sandbox):
     sandbox = start_in_order(make_sandbox(1, replicas=3))
     for pod in ("couchdb-0", "couchdb-1", "couchdb-2"):
         if pod != "couchdb-0":
@@ -234,13 +221,13 @@ def test_pods_in_order_are_up_only_when_they_know_the_databases_of_the_first(
 
 @pytest.mark.parametrize("can_open", [True, False], ids=["opened", "cannot be opened"])
 def test_a_pod_that_gives_up_waiting_for_a_pending_pod_is_ready_only_if_it_is_up(
-    make_sandbox: Make, can_open: bool
-) -> None:
+    make_sandbox, can_open
+):
     sandbox = new_nodes(make_sandbox, 2)
     sandbox.stop("couchdb-1")
     sandbox.set_phase("couchdb-1", "pending")
 
-    def refuse_to_open(pod: str, request: Request) -> Wire | None:
+    def refuse_to_open(pod, request):
         is_opening = request.path == MODE and request.is_write and request.json() == "false"
         return Wire(reset=True) if is_opening and not can_open else None
 
@@ -249,7 +236,7 @@ def test_a_pod_that_gives_up_waiting_for_a_pending_pod_is_ready_only_if_it_is_up
     assert is_open(sandbox, "couchdb-0") == can_open
 
 
-def test_the_cluster_is_not_finished_before_the_coordinator_is_admitted(make_sandbox: Make) -> None:
+def test_the_cluster_is_not_finished_before_the_coordinator_is_admitted(make_sandbox):
     sandbox = new_nodes(make_sandbox, 2)
     ended = run(sandbox, QUICK, pod="couchdb-1")
     ended.expect(4)
@@ -257,7 +244,7 @@ def test_the_cluster_is_not_finished_before_the_coordinator_is_admitted(make_san
     assert sandbox.node("couchdb-1").map_of("_users") is None
 
 
-def test_a_job_opens_new_nodes(make_sandbox: Make) -> None:
+def test_a_job_opens_new_nodes(make_sandbox):
     sandbox = new_nodes(make_sandbox, 3)
     too_early = watch_up(sandbox, sandbox.pods)
     ended = run(sandbox)
@@ -267,14 +254,14 @@ def test_a_job_opens_new_nodes(make_sandbox: Make) -> None:
     assert all(is_open(sandbox, pod) for pod in sandbox.pods)
 
 
-def test_the_first_pod_in_order_starts_without_the_others(make_sandbox: Make) -> None:
+def test_the_first_pod_in_order_starts_without_the_others(make_sandbox):
     sandbox = start_in_order(make_sandbox(1, replicas=3))
     start_like_the_chart(sandbox, "couchdb-0", empty=True)
     run(sandbox, pod="couchdb-0").expect(0)
     assert_opens_again(sandbox, "couchdb-0")
 
 
-def test_a_node_with_its_own_users_starts_while_other_pods_are_pending(make_sandbox: Make) -> None:
+def test_a_node_with_its_own_users_starts_while_other_pods_are_pending(make_sandbox):
     sandbox = new_nodes(make_sandbox, 3)
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     sandbox.ask("couchdb-0", "PUT", "/_users")
@@ -282,7 +269,7 @@ def test_a_node_with_its_own_users_starts_while_other_pods_are_pending(make_sand
     assert_opens_again(sandbox, "couchdb-0", QUICK)
 
 
-def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox: Make) -> None:
+def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox):
     sandbox = new_nodes(make_sandbox, 3)
     sandbox.stop("couchdb-1")
     sandbox.stop("couchdb-2")
@@ -292,7 +279,7 @@ def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox: Make)
     assert_opens_again(sandbox, "couchdb-0", "run", "--start-alone", QUICK)
 
 
-def test_a_new_pod_joins_while_a_member_is_down(make_sandbox: Make) -> None:
+def test_a_new_pod_joins_while_a_member_is_down(make_sandbox):
     sandbox = with_replicated_orders(make_sandbox)
     sandbox.scale(4)
     start_like_the_chart(sandbox, "couchdb-3", empty=True)
@@ -303,9 +290,7 @@ def test_a_new_pod_joins_while_a_member_is_down(make_sandbox: Make) -> None:
 
 @pytest.mark.parametrize("situation", SITUATIONS)
 @pytest.mark.parametrize("write_error", ["", "erofs"], ids=["saved", "read-only"])
-def test_a_pod_that_closes_only_a_new_volume_stays_open(
-    make_sandbox: Make, situation: Callable[[Make], Sandbox], write_error: str
-) -> None:
+def test_a_pod_that_closes_only_a_new_volume_stays_open(make_sandbox, situation, write_error):
     """Such a pod has no container that executes ``run`` after a restart of CouchDB."""
     sandbox = situation(make_sandbox)
     config = sandbox.node(POD).config
@@ -325,7 +310,7 @@ def test_a_pod_that_closes_only_a_new_volume_stays_open(
 # --- a pod never becomes Ready while its node is closed ---
 
 
-def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox: Make) -> None:
+def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox):
     sandbox = with_replicated_orders(make_sandbox)
     start_like_the_chart(sandbox, POD)
     intercept(sandbox, fail_requests(POD, path=MODE))
@@ -336,7 +321,7 @@ def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox: Make)
     assert is_open(sandbox, POD)
 
 
-def test_only_a_verified_volume_is_opened_without_kubernetes(make_sandbox: Make) -> None:
+def test_only_a_verified_volume_is_opened_without_kubernetes(make_sandbox):
     sandbox = with_replicated_orders(make_sandbox)
     start_like_the_chart(sandbox, POD)
     intercept(sandbox, fail_requests(API, path="/", status=503))
@@ -349,7 +334,7 @@ def test_only_a_verified_volume_is_opened_without_kubernetes(make_sandbox: Make)
     assert not is_open(sandbox, POD)
 
 
-def test_a_restored_volume_is_opened_before_adoption(make_sandbox: Make) -> None:
+def test_a_restored_volume_is_opened_before_adoption(make_sandbox):
     sandbox = with_replicated_orders(make_sandbox)
     sandbox.rename(namespace="other")
     start_like_the_chart(sandbox, POD)
@@ -363,7 +348,7 @@ def test_a_restored_volume_is_opened_before_adoption(make_sandbox: Make) -> None
 # --- lost volumes ---
 
 
-def test_a_lost_volume_is_refilled_before_it_opens(make_sandbox: Make) -> None:
+def test_a_lost_volume_is_refilled_before_it_opens(make_sandbox):
     sandbox = lost_volume(make_sandbox)
     sandbox.pause_replication(POD)
     run(sandbox, QUICK, pod=POD).expect(4)
@@ -373,9 +358,7 @@ def test_a_lost_volume_is_refilled_before_it_opens(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("phase", ["running", "pending"])
-def test_a_lost_volume_stays_closed_until_its_peers_return(
-    make_sandbox: Make, phase: Phase
-) -> None:
+def test_a_lost_volume_stays_closed_until_its_peers_return(make_sandbox, phase):
     sandbox = with_replicated_orders(make_sandbox)
     make_statefulset_old(sandbox)
     for peer in ("couchdb-0", "couchdb-1"):
@@ -386,7 +369,7 @@ def test_a_lost_volume_stays_closed_until_its_peers_return(
     assert not is_open(sandbox, POD)
 
 
-def test_half_a_refill_stays_closed_while_all_peers_are_down(make_sandbox: Make) -> None:
+def test_half_a_refill_stays_closed_while_all_peers_are_down(make_sandbox):
     sandbox = lost_volume(make_sandbox)
     sandbox.pause_replication(POD)
     run(sandbox, QUICK, pod=POD).expect(4)
@@ -399,9 +382,7 @@ def test_half_a_refill_stays_closed_while_all_peers_are_down(make_sandbox: Make)
 
 
 @pytest.mark.parametrize("words", [("run",), ("scale", "--phase=after")])
-def test_a_job_refills_a_lost_volume_whose_pod_does_not(
-    make_sandbox: Make, words: tuple[str, ...]
-) -> None:
+def test_a_job_refills_a_lost_volume_whose_pod_does_not(make_sandbox, words):
     sandbox = lost_volume(make_sandbox)
     sandbox.pause_replication(POD)
     run(sandbox, *words, QUICK).expect(4)
@@ -412,9 +393,7 @@ def test_a_job_refills_a_lost_volume_whose_pod_does_not(
     assert_opens_again(sandbox, POD)
 
 
-def test_a_job_that_does_not_wait_for_copies_leaves_a_lost_volume_to_its_pod(
-    make_sandbox: Make,
-) -> None:
+def test_a_job_that_does_not_wait_for_copies_leaves_a_lost_volume_to_its_pod(make_sandbox):
     sandbox = lost_volume(make_sandbox)
     ended = run(sandbox, "run", "--no-wait-for-copies", QUICK)
     ended.expect(4)
@@ -422,9 +401,7 @@ def test_a_job_that_does_not_wait_for_copies_leaves_a_lost_volume_to_its_pod(
     assert not is_open(sandbox, POD)
 
 
-def test_a_job_does_not_open_a_node_while_only_absent_pods_could_know_it(
-    make_sandbox: Make,
-) -> None:
+def test_a_job_does_not_open_a_node_while_only_absent_pods_could_know_it(make_sandbox):
     sandbox = with_replicated_orders(make_sandbox)
     stop_pods(sandbox, "couchdb-0", "couchdb-1")
     start_like_the_chart(sandbox, POD, empty=True)
@@ -432,7 +409,7 @@ def test_a_job_does_not_open_a_node_while_only_absent_pods_could_know_it(
     assert not is_open(sandbox, POD)
 
 
-def test_a_lost_volume_names_the_former_password_if_its_peers_refuse_us(make_sandbox: Make) -> None:
+def test_a_lost_volume_names_the_former_password_if_its_peers_refuse_us(make_sandbox):
     sandbox = with_replicated_orders(make_sandbox)
     sandbox.rotate(password="another-password")
     start_like_the_chart(sandbox, POD, empty=True)
@@ -442,14 +419,14 @@ def test_a_lost_volume_names_the_former_password_if_its_peers_refuse_us(make_san
     assert "Set COUCHDB_FORMER_PASSWORD" in ended.json["message"]
 
 
-def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox: Make) -> None:
+def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox):
     sandbox = lost_volume(make_sandbox)
     sandbox.pause_replication(POD)
     run(sandbox, "run", "--no-wait-for-copies", QUICK, pod=POD).expect(0)
     assert_opens_again(sandbox, POD, "run", "--no-wait-for-copies", QUICK)
 
 
-def restarted(make: Make) -> Sandbox:
+def restarted(make):
     sandbox = with_replicated_orders(make)
     start_like_the_chart(sandbox, POD)
     return sandbox
@@ -459,9 +436,7 @@ def restarted(make: Make) -> Sandbox:
     ("situation", "status"),
     [(scale_up, "not joined"), (lost_volume, "refilling"), (restarted, "catching up")],
 )
-def test_check_does_not_take_the_mode_for_the_operators(
-    make_sandbox: Make, situation: Callable[[Make], Sandbox], status: str
-) -> None:
+def test_check_does_not_take_the_mode_for_the_operators(make_sandbox, situation, status):
     sandbox = situation(make_sandbox)
     sandbox.network.skip(60)
     ended = run(sandbox, "check")
@@ -477,7 +452,7 @@ def test_check_does_not_take_the_mode_for_the_operators(
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_real_nodes_never_serve_a_lost_volume(real_sandbox: Make) -> None:
+def test_real_nodes_never_serve_a_lost_volume(real_sandbox):
     sandbox = new_nodes(partial(real_sandbox, running=False), 3)
     runs = [start(sandbox, pod=pod) for pod in sandbox.pods]
     # Like Budibase's image, which creates `_users` as soon as `/_up` succeeds.

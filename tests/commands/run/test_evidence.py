@@ -5,10 +5,9 @@ a Secret after that name has been corrected.
 """
 
 from tests.support.running.runs import call_after_requests, run
-from tests.support.setups.nodes import Make
 
 
-def test_the_pods_of_another_kubernetes_cluster_are_ignored(make_sandbox: Make) -> None:
+def test_the_pods_of_another_kubernetes_cluster_are_ignored(make_sandbox):
     """Tools that share Services between clusters add slices with the pods of another cluster."""
     sandbox = make_sandbox(3)
     (part,) = sandbox.api.find("EndpointSlice", "default")
@@ -23,7 +22,7 @@ def test_the_pods_of_another_kubernetes_cluster_are_ignored(make_sandbox: Make) 
     assert "127.9.9." not in ended.err
 
 
-def test_a_wrong_secret_name_that_is_corrected_during_the_run(make_sandbox: Make) -> None:
+def test_a_wrong_secret_name_that_is_corrected_during_the_run(make_sandbox):
     sandbox = make_sandbox(2)
     right = sandbox.api.get("StatefulSet", "default", "couchdb")
     wrong = sandbox.api.get("StatefulSet", "default", "couchdb")

@@ -9,7 +9,6 @@ import pytest
 from tests.support.running.runs import form_cluster, run
 from tests.support.running.scheduler import Load, Scheduler
 from tests.support.setups.nodes import (
-    Make,
     ask,
     has_equal_copies,
     make_statefulset_old,
@@ -22,7 +21,7 @@ from tests.support.setups.nodes import (
 pytestmark = pytest.mark.slow
 
 
-def test_an_empty_first_pod_waits_for_the_earlier_cluster(newest_or_real: Make) -> None:
+def test_an_empty_first_pod_waits_for_the_earlier_cluster(newest_or_real):
     sandbox = form_cluster(newest_or_real(3))
     put(sandbox, "couchdb-0", "/orders")
     put(sandbox, "couchdb-0", "/orders/first?w=3", {})
@@ -44,7 +43,7 @@ def test_an_empty_first_pod_waits_for_the_earlier_cluster(newest_or_real: Make) 
 
 
 @pytest.mark.parametrize("pod", ["couchdb-0", "couchdb-1"])
-def test_empty_pods_wait_for_a_peer_that_has_an_address(make_sandbox: Make, pod: str) -> None:
+def test_empty_pods_wait_for_a_peer_that_has_an_address(make_sandbox, pod):
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-2")
     ended = run(sandbox, "--timeout=5s", pod=pod)
@@ -54,7 +53,7 @@ def test_empty_pods_wait_for_a_peer_that_has_an_address(make_sandbox: Make, pod:
 
 
 @pytest.mark.parametrize("has_address", [False, True])
-def test_start_alone_lets_the_first_pod_become_ready(make_sandbox: Make, has_address: bool) -> None:
+def test_start_alone_lets_the_first_pod_become_ready(make_sandbox, has_address):
     sandbox = make_sandbox(2)
     make_statefulset_old(sandbox)
     if has_address:
@@ -67,7 +66,7 @@ def test_start_alone_lets_the_first_pod_become_ready(make_sandbox: Make, has_add
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_empty_pods_of_an_old_statefulset_wait_for_a_person(make_sandbox: Make, size: int) -> None:
+def test_empty_pods_of_an_old_statefulset_wait_for_a_person(make_sandbox, size):
     sandbox = start_in_order(make_sandbox(size))
     make_statefulset_old(sandbox)
     sandbox.network.skip(60)  # former members have had time to connect
@@ -76,7 +75,7 @@ def test_empty_pods_of_an_old_statefulset_wait_for_a_person(make_sandbox: Make, 
     assert run(sandbox, "check").code == 0
 
 
-def test_adopt_says_that_the_volumes_are_empty(make_sandbox: Make) -> None:
+def test_adopt_says_that_the_volumes_are_empty(make_sandbox):
     ended = run(make_sandbox(2), "adopt")
     ended.expect(0)
     assert "volumes have no data" in str(ended.json["warnings"])
@@ -86,7 +85,7 @@ def test_adopt_says_that_the_volumes_are_empty(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("load", Load)
-def test_the_first_pod_waits_while_the_others_join(make_sandbox: Make, load: Load) -> None:
+def test_the_first_pod_waits_while_the_others_join(make_sandbox, load):
     sandbox = make_sandbox(3)
     with Scheduler(sandbox, load) as scheduler:
         first = scheduler.start(pod="couchdb-0")
@@ -105,9 +104,7 @@ def test_the_first_pod_waits_while_the_others_join(make_sandbox: Make, load: Loa
 
 
 @pytest.mark.parametrize("timeout", ["0", "3s"])
-def test_at_the_timeout_the_pods_become_ready_without_the_missing_one(
-    make_sandbox: Make, timeout: str
-) -> None:
+def test_at_the_timeout_the_pods_become_ready_without_the_missing_one(make_sandbox, timeout):
     sandbox = make_sandbox(3)
     sandbox.delete("couchdb-2")  # it cannot be scheduled
     run(sandbox, "--start-alone", pod="couchdb-1")
@@ -118,7 +115,7 @@ def test_at_the_timeout_the_pods_become_ready_without_the_missing_one(
         assert "could get too few copies" in str(ended.json["warnings"])
 
 
-def test_pods_with_a_hook_do_not_wait_for_each_other(make_sandbox: Make) -> None:
+def test_pods_with_a_hook_do_not_wait_for_each_other(make_sandbox):
     sandbox = make_sandbox(3)
     sandbox.edit_container(lifecycle={"postStart": {"exec": {"command": ["/join.sh"]}}})
     ended = run(sandbox, pod="couchdb-0")

@@ -4,21 +4,17 @@ What could go wrong: an outdated pod becomes Ready, the password change is undon
 make CouchDB lock the account.
 """
 
-from pathlib import Path
-
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response
-from tests.support.running.processes import Result
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import write
-from tests.support.setups.nodes import Make, ask, assert_ready, has_equal_copies, intercept, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, assert_ready, has_equal_copies, intercept, put
 
 POD, NEW = "couchdb-2", "the-new-one"
 
 
-def begin_rollout(sandbox: Sandbox, copies: int, **changes: str) -> dict[str, str]:
+def begin_rollout(sandbox, copies, **changes):
     """Restarts the last pod with new credentials. It misses writes. Returns the extra variables."""
     old = sandbox.deployment
     put(sandbox, "couchdb-0", f"/orders?n={copies}&q=3")
@@ -31,7 +27,7 @@ def begin_rollout(sandbox: Sandbox, copies: int, **changes: str) -> dict[str, st
     return {f"COUCHDB_FORMER_{name.upper()}": getattr(old, name) for name in changes}
 
 
-def refused_logins(ended: Result) -> int:
+def refused_logins(ended):
     return sum(request.status in (401, 403) for request in ended.requests)
 
 
@@ -43,7 +39,7 @@ def refused_logins(ended: Result) -> int:
         pytest.param({"user": "root", "password": NEW}, id="a new user and password"),
     ],
 )
-def test_a_rollout_with_the_former_credentials(make_sandbox: Make, changes: dict[str, str]) -> None:
+def test_a_rollout_with_the_former_credentials(make_sandbox, changes):
     sandbox = form_cluster(make_sandbox(3))
     hashes = {**sandbox.node("couchdb-0").config.admins}
     former = begin_rollout(sandbox, 2, **changes)
@@ -70,7 +66,7 @@ def test_a_rollout_with_the_former_credentials(make_sandbox: Make, changes: dict
     assert run(sandbox, "check", **own).code == 0
 
 
-def test_the_former_credentials_alone_are_enough(make_sandbox: Make) -> None:
+def test_the_former_credentials_alone_are_enough(make_sandbox):
     """The present credentials come from CouchDB's container."""
     sandbox = form_cluster(make_sandbox(3))
     former = begin_rollout(sandbox, 2, password=NEW)
@@ -81,9 +77,7 @@ def test_the_former_credentials_alone_are_enough(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_the_advised_former_password_lets_the_pod_start_on_any_release(
-    any_sandbox: Make, tmp_path: Path
-) -> None:
+def test_the_advised_former_password_lets_the_pod_start_on_any_release(any_sandbox, tmp_path):
     """The test follows the error's advice and passes the former password in a file."""
     sandbox = form_cluster(any_sandbox(3))
     (old,) = begin_rollout(sandbox, 2, password=NEW).values()
@@ -102,7 +96,7 @@ def test_the_advised_former_password_lets_the_pod_start_on_any_release(
 
 
 @pytest.mark.parametrize(("copies", "option"), [(2, ["--no-wait-for-copies"]), (3, [])])
-def test_without_the_former_credentials(make_sandbox: Make, copies: int, option: list[str]) -> None:
+def test_without_the_former_credentials(make_sandbox, copies, option):
     sandbox = form_cluster(make_sandbox(3))
     begin_rollout(sandbox, copies, password=NEW)
     ended = run(sandbox, *option, pod=POD)
@@ -113,7 +107,7 @@ def test_without_the_former_credentials(make_sandbox: Make, copies: int, option:
     )
 
 
-def test_two_wrong_passwords_lock_no_account(make_sandbox: Make) -> None:
+def test_two_wrong_passwords_lock_no_account(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     put(sandbox, "couchdb-0", "/orders")
     wrong = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "a", "COUCHDB_FORMER_PASSWORD": "b"}
@@ -121,13 +115,13 @@ def test_two_wrong_passwords_lock_no_account(make_sandbox: Make) -> None:
     assert has_equal_copies(sandbox, "orders")
 
 
-def test_a_former_password_does_not_use_up_the_tries(make_sandbox: Make) -> None:
+def test_a_former_password_does_not_use_up_the_tries(make_sandbox):
     """At its first start, a node refuses all logins for a moment."""
     sandbox = form_cluster(make_sandbox(3))
     accepts_at = sandbox.network.now() + 2.0
     refused = Response(401, {"error": "unauthorized", "reason": "Name or password is incorrect."})
 
-    def refuse_at_first(pod: str, request: Request) -> Response | None:
+    def refuse_at_first(pod, request):
         is_early = pod == POD and sandbox.network.now() < accepts_at
         return refused if is_early and "authorization" in request.headers else None
 

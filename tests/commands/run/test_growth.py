@@ -12,7 +12,6 @@ from tests.support.histories.actions import Actions, parse_settings
 from tests.support.histories.cluster import Cluster, FirstManifest
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import (
-    Make,
     ask,
     assert_ready,
     create_documents,
@@ -24,7 +23,6 @@ from tests.support.setups.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import add_member, finish_alone
 from tests.support.waiting import wait_until
 
@@ -36,7 +34,7 @@ BOTH_WAYS = "Scale to 1 replica, run `couchdiscover adopt`, and scale up. Or run
 JOB = "Run `couchdiscover adopt` in a Job."
 
 
-def unnamed_with_orders(make: Make, **options: object) -> Sandbox:
+def unnamed_with_orders(make, **options):
     sandbox = form_cluster(make(1, pod_options=UNNAMED, **options))
     sandbox.network.skip(60)
     put(sandbox, FIRST, "/orders")
@@ -44,7 +42,7 @@ def unnamed_with_orders(make: Make, **options: object) -> Sandbox:
     return sandbox
 
 
-def test_an_empty_pod_stays_out_beside_a_renamed_volume(newest_or_real: Make) -> None:
+def test_an_empty_pod_stays_out_beside_a_renamed_volume(newest_or_real):
     """It would answer 404, and an application would create the database again."""
     unnamed = unnamed_with_orders(newest_or_real)
     unnamed.stop(FIRST)
@@ -56,7 +54,7 @@ def test_an_empty_pod_stays_out_beside_a_renamed_volume(newest_or_real: Make) ->
     assert send_request(sandbox, SECOND, "/orders/first").ok
 
 
-def test_volumes_that_were_both_unnamed_are_not_one_cluster(make_sandbox: Make) -> None:
+def test_volumes_that_were_both_unnamed_are_not_one_cluster(make_sandbox):
     volumes = {
         FIRST: unnamed_with_orders(make_sandbox).volume(FIRST),
         SECOND: make_sandbox(1, pod_options=UNNAMED).volume(FIRST),
@@ -67,14 +65,12 @@ def test_volumes_that_were_both_unnamed_are_not_one_cluster(make_sandbox: Make) 
 
 
 @pytest.mark.parametrize("seconds", [0, 600], ids=["in the same second", "later"])
-def test_adopt_accepts_the_empty_system_databases_of_a_new_pod(
-    make_sandbox: Make, seconds: int
-) -> None:
+def test_adopt_accepts_the_empty_system_databases_of_a_new_pod(make_sandbox, seconds):
     """With ``single_node``, each unnamed node has created them."""
     old = make_sandbox(1, pod_options=UNNAMED, ini=SINGLE, running=False)
     new = make_sandbox(1, pod_options=UNNAMED, ini=SINGLE, running=False)
     for sandbox, moment in ((old, 0), (new, seconds)):
-        sandbox.network.wall = lambda moment=moment: 1_800_000_000.0 + moment  # type: ignore[method-assign, misc]
+        sandbox.network.wall = lambda moment=moment: 1_800_000_000.0 + moment
         sandbox.start(FIRST)
     put(old, FIRST, "/orders")
     put(old, FIRST, "/orders/first", {})
@@ -86,7 +82,7 @@ def test_adopt_accepts_the_empty_system_databases_of_a_new_pod(
 
 
 @pytest.mark.parametrize("setting", [SINGLE, {"cluster": {"n": "1"}}], ids=["single_node", "n"])
-def test_the_advice_ends_a_hanging_rollout(make_sandbox: Make, setting: object) -> None:
+def test_the_advice_ends_a_hanging_rollout(make_sandbox, setting):
     """The template no longer has the setting, but Kubernetes replaces the first pod last."""
     sandbox = form_cluster(make_sandbox(1, ini=setting))
     sandbox._ini = {}
@@ -94,21 +90,21 @@ def test_the_advice_ends_a_hanging_rollout(make_sandbox: Make, setting: object) 
     run(sandbox, pod=THIRD).expect(6, "one copy: couchdb-0.", "delete these pods to restart them")
 
 
-def test_a_lone_renamed_node_without_data_becomes_ready(make_sandbox: Make) -> None:
+def test_a_lone_renamed_node_without_data_becomes_ready(make_sandbox):
     unnamed = form_cluster(make_sandbox(1, pod_options=UNNAMED))
     sandbox = make_sandbox(1, volumes={FIRST: unnamed.volume(FIRST)})
     run(sandbox, pod=FIRST).expect(0, changed=set())
     run(sandbox, "adopt").expect(0)
 
 
-def test_an_empty_node_keeps_a_member_that_could_have_the_data(make_sandbox: Make) -> None:
+def test_an_empty_node_keeps_a_member_that_could_have_the_data(make_sandbox):
     """The member has the same pod name in another namespace."""
     sandbox = make_sandbox(1)
     put(sandbox, FIRST, "/_node/_local/_nodes/couchdb@couchdb-0.couchdb.old.svc.cluster.local", {})
     run(sandbox, pod=FIRST).expect(6, reason="members_unknown")
 
 
-def test_a_later_pod_names_an_empty_pod_that_became_ready_alone(newest_or_real: Make) -> None:
+def test_a_later_pod_names_an_empty_pod_that_became_ready_alone(newest_or_real):
     """The StatefulSet is new, and only its second volume has data."""
     sandbox = start_in_order(newest_or_real(2))
     finish_alone(sandbox, SECOND)
@@ -122,7 +118,7 @@ def test_a_later_pod_names_an_empty_pod_that_became_ready_alone(newest_or_real: 
     assert send_request(sandbox, FIRST, f"/orders/of-{SECOND}").ok
 
 
-def test_system_databases_of_single_node_are_not_data(newest_or_real: Make) -> None:
+def test_system_databases_of_single_node_are_not_data(newest_or_real):
     """CouchDB has created them on the first pod's new volume. The second pod could have data."""
     first = newest_or_real(1, ini=SINGLE)
     wait_until(lambda: send_request(first, FIRST, "/_replicator").ok, clock=first.network)
@@ -133,7 +129,7 @@ def test_system_databases_of_single_node_are_not_data(newest_or_real: Make) -> N
     run(sandbox, "--timeout=4s", pod=FIRST).expect(4, "could have a cluster")
 
 
-def grown_with_another_cookie(make: Make) -> Sandbox:
+def grown_with_another_cookie(make):
     """Returns a node with data, and a new node that cannot connect to it."""
     sandbox = form_cluster(make(1))
     put(sandbox, FIRST, "/orders")
@@ -144,7 +140,7 @@ def grown_with_another_cookie(make: Make) -> Sandbox:
 
 
 @pytest.mark.slow
-def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> None:
+def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real):
     """The cookie and the replicas change together. The first run makes the node a member, and
     Kubernetes repeats it."""
     sandbox = grown_with_another_cookie(newest_or_real)
@@ -159,9 +155,7 @@ def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real: Make) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("write", [1, 2, 3])
-def test_a_killed_run_does_not_admit_a_pod_that_never_connected(
-    make_sandbox: Make, write: int
-) -> None:
+def test_a_killed_run_does_not_admit_a_pod_that_never_connected(make_sandbox, write):
     sandbox = grown_with_another_cookie(make_sandbox)
     assert not run_and_kill(sandbox, write, "--no-wait-for-copies", pod=SECOND).harmful
     for _ in range(2):
@@ -169,7 +163,7 @@ def test_a_killed_run_does_not_admit_a_pod_that_never_connected(
 
 
 @pytest.mark.parametrize("persistent", [1, 0], ids=["PVCs", "emptyDir"])
-def test_the_advice_to_restart_names_a_loss_of_data(persistent: int) -> None:
+def test_the_advice_to_restart_names_a_loss_of_data(persistent):
     with Cluster(FirstManifest(replicas=1, cookie=0, persistent=persistent)) as cluster:
         actions = Actions(cluster)
         actions.play("replicas 2")
@@ -178,12 +172,12 @@ def test_the_advice_to_restart_names_a_loss_of_data(persistent: int) -> None:
     assert ("A replaced pod loses its data" in " ".join(ended.json["warnings"])) == (not persistent)
 
 
-def joined_by_hand(make: Make) -> Sandbox:
+def joined_by_hand(make):
     """Returns a cluster of three nodes that has a database. Its setup is not finished."""
     sandbox = start_in_order(make(3))
     names = {sandbox.nodes[pod].name for pod in sandbox.pods}
 
-    def members(pod: str) -> set[str]:
+    def members(pod):
         return {*ask(sandbox, pod, "/_membership")["cluster_nodes"]}
 
     for pod in (SECOND, THIRD):
@@ -194,7 +188,7 @@ def joined_by_hand(make: Make) -> Sandbox:
     return sandbox
 
 
-def test_the_last_member_to_start_finishes_the_cluster(newest_or_real: Make) -> None:
+def test_the_last_member_to_start_finishes_the_cluster(newest_or_real):
     """CouchDB finishes it only when all members are connected, and Kubernetes starts the next pod
     only when this one is Ready."""
     sandbox = joined_by_hand(newest_or_real)
@@ -208,7 +202,7 @@ def test_the_last_member_to_start_finishes_the_cluster(newest_or_real: Make) -> 
 
 
 @pytest.mark.slow
-def test_a_member_catches_up_before_the_cluster_is_finished(make_sandbox: Make) -> None:
+def test_a_member_catches_up_before_the_cluster_is_finished(make_sandbox):
     sandbox = joined_by_hand(make_sandbox)
     stop_pods(sandbox, SECOND, THIRD)
     put(sandbox, FIRST, "/orders/missed", {})
@@ -220,7 +214,7 @@ def test_a_member_catches_up_before_the_cluster_is_finished(make_sandbox: Make) 
     assert any("missed" in file.live for file in sandbox.node(SECOND).volume.shards.values())
 
 
-def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox: Make) -> None:
+def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox):
     sandbox = make_sandbox(2, pod_options={FIRST: {"name": "couchdb@127.0.0.1"}})
     mount = {"name": "flags", "mountPath": "/opt/couchdb/etc/vm.args", "subPath": "vm.args"}
     sandbox.edit_container(volumeMounts=[mount])
@@ -228,7 +222,7 @@ def test_a_mounted_vm_args_gets_its_own_advice(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("pod", [None, SECOND], ids=["a Job", "a pod"])
-def test_outdated_shard_maps_do_not_hide_two_clusters(make_sandbox: Make, pod: str | None) -> None:
+def test_outdated_shard_maps_do_not_hide_two_clusters(make_sandbox, pod):
     sandbox = make_sandbox(2)
     for name in sandbox.pods:
         finish_alone(sandbox, name)
@@ -238,7 +232,7 @@ def test_outdated_shard_maps_do_not_hide_two_clusters(make_sandbox: Make, pod: s
     assert "old node names" in ended.err
 
 
-def test_restored_snapshots_that_differ_become_ready(make_sandbox: Make) -> None:
+def test_restored_snapshots_that_differ_become_ready(make_sandbox):
     """One volume has missed a deletion and a creation. Port forwarding needs all pods."""
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, FIRST, "/deleted")
@@ -288,7 +282,7 @@ ADVICE = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", ADVICE)
-def test_the_advice_of_an_empty_pod_leads_to_a_healthy_cluster(case: str) -> None:
+def test_the_advice_of_an_empty_pod_leads_to_a_healthy_cluster(case):
     manifest, history, advice = ADVICE[case]
     with Cluster(FirstManifest(**parse_settings(manifest.split()))) as cluster:
         actions = Actions(cluster)
@@ -305,7 +299,7 @@ def test_the_advice_of_an_empty_pod_leads_to_a_healthy_cluster(case: str) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", ["parallel=1", "parallel=0"], ids=["Parallel", "OrderedReady"])
-def test_a_job_adopts_beside_an_empty_pod(policy: str) -> None:
+def test_a_job_adopts_beside_an_empty_pod(policy):
     """With ``OrderedReady``, the third pod does not exist before the adoption."""
     with Cluster(FirstManifest(replicas=1, named=0, **parse_settings([policy]))) as cluster:
         actions = Actions(cluster)

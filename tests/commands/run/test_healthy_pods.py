@@ -11,12 +11,11 @@ import pytest
 from couchdiscover.commands.run import command, own_node
 from couchdiscover.engine.verdicts import Confirm, Done, Wait
 from couchdiscover.observe.copies import comparison
-from couchdiscover_sandbox.http import Request, Wire
+from couchdiscover_sandbox.http import Wire
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod, write
 from tests.support.setups.nodes import (
-    Make,
     ask,
     create_database_on,
     has_equal_copies,
@@ -26,7 +25,6 @@ from tests.support.setups.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.setups.sandbox import Sandbox
 
 POD = "couchdb-2"
 
@@ -36,10 +34,10 @@ BROKEN_OFF = Wire((b'HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nff\r\n
 # --- damaged files ---
 
 
-def damage(sandbox: Sandbox, damaged: str, database: str) -> None:
+def damage(sandbox, damaged, database):
     """Like a real damaged file, it still tells its counts and its checkpoints."""
 
-    def answer(pod: str, request: Request) -> Wire | None:
+    def answer(pod, request):
         is_deep = request.path.endswith(("/_changes", "/_revs_diff"))
         return BROKEN_OFF if pod == damaged and is_deep and f"{database}." in request.path else None
 
@@ -49,9 +47,7 @@ def damage(sandbox: Sandbox, damaged: str, database: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("damaged", ["couchdb-1", POD])
 @pytest.mark.parametrize("missed", [3, 12])
-def test_a_damaged_file_is_named(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, damaged: str, missed: int
-) -> None:
+def test_a_damaged_file_is_named(make_sandbox, monkeypatch, damaged, missed):
     """If more than one page of writes is missing, no comparison reads the file."""
     monkeypatch.setattr(comparison, "REVISIONS_PAGE", 10)
     sandbox = form_cluster(make_sandbox(3))
@@ -74,7 +70,7 @@ def test_a_damaged_file_is_named(
 
 
 @pytest.mark.slow
-def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox: Make) -> None:
+def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?q=1")
     sandbox.stop(POD)
@@ -110,9 +106,7 @@ def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize(("words", "pod"), [((), POD), ((), None), (("check",), None)])
-def test_clients_create_and_delete_databases(
-    make_sandbox: Make, words: tuple[str, ...], pod: str | None
-) -> None:
+def test_clients_create_and_delete_databases(make_sandbox, words, pod):
     """They do it between any two questions of an observation that could contradict each other."""
     sandbox, numbers = form_cluster(make_sandbox(3)), itertools.count()
     for number in range(-3, 0):
@@ -122,7 +116,7 @@ def test_clients_create_and_delete_databases(
     ask(sandbox, "couchdb-0", "/temporary-3", "DELETE")
     sandbox.start(POD)
 
-    def churn(_pod: str, request: Request) -> None:
+    def churn(_pod, request):
         if request.path.endswith(("/_all_dbs", "/_cluster_setup")):
             number = next(numbers)
             sandbox.ask("couchdb-0", "PUT", f"/temporary{number}")
@@ -137,7 +131,7 @@ def test_clients_create_and_delete_databases(
 
 
 @pytest.mark.slow
-def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(make_sandbox: Make) -> None:
+def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop(POD)
     put(sandbox, "couchdb-0", "/orders")
@@ -155,10 +149,8 @@ def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(make_sand
 
 @pytest.mark.parametrize("timeout", ["0", "5s"])
 @pytest.mark.parametrize("kind", [Wait, Confirm])
-def test_each_timeout_goes_through_may_start(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch, kind: type, timeout: str
-) -> None:
-    def decide_readiness(_seen: object, timed_out: Wait | None = None) -> object:
+def test_each_timeout_goes_through_may_start(make_sandbox, monkeypatch, kind, timeout):
+    def decide_readiness(_seen, timed_out=None):
         endless = Wait(reason="Never.") if kind is Wait else Confirm(("always new",))
         return Done("It was asked.") if timed_out else endless
 
@@ -170,7 +162,7 @@ def test_each_timeout_goes_through_may_start(
 
 
 @pytest.mark.slow
-def test_the_advice_for_an_empty_first_pod(make_sandbox: Make) -> None:
+def test_the_advice_for_an_empty_first_pod(make_sandbox):
     sandbox, existing = form_cluster(make_sandbox(3)), "--cluster-state=existing"
     put(sandbox, "couchdb-0", "/orders")
     write(sandbox, "orders", range(4))
@@ -187,6 +179,6 @@ def test_the_advice_for_an_empty_first_pod(make_sandbox: Make) -> None:
     assert ask(sandbox, "couchdb-0", "/orders")["doc_count"] == 4
 
 
-def test_pods_form_no_cluster_if_one_must_exist(make_sandbox: Make) -> None:
+def test_pods_form_no_cluster_if_one_must_exist(make_sandbox):
     ended = run(make_sandbox(2), "--cluster-state=existing", pod="couchdb-0")
     ended.expect(6, reason="volumes_empty", written=set())

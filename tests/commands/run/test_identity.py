@@ -7,20 +7,19 @@ joining to the members that clients already use.
 import pytest
 
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, finish_setup, pretend_uptime, put, send_request
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, finish_setup, pretend_uptime, put, send_request
 
 UUID = "/_node/_local/_config/couchdb/uuid"
 SECRET = "/_node/_local/_config/chttpd_auth/secret"
 
 
-def differ(sandbox: Sandbox, letters: str) -> None:
+def differ(sandbox, letters):
     """Gives each node a uuid of its own letter, by hand."""
     for pod, letter in zip(sandbox.pods, letters, strict=True):
         put(sandbox, pod, UUID, letter * 32)
 
 
-def uuids(sandbox: Sandbox) -> str:
+def uuids(sandbox):
     """The letter of each node's uuid."""
     return "".join(ask(sandbox, pod, UUID)[0] for pod in sandbox.pods)
 
@@ -34,8 +33,8 @@ def uuids(sandbox: Sandbox) -> str:
     ],
 )
 def test_the_majority_gives_the_uuid_unless_an_option_overrides_it(
-    make_sandbox: Make, letters: str, oldest: str, words: tuple[str, ...], after: str
-) -> None:
+    make_sandbox, letters, oldest, words, after
+):
     sandbox = form_cluster(make_sandbox(3))
     differ(sandbox, letters)
     pretend_uptime(sandbox, [oldest])
@@ -48,7 +47,7 @@ def test_the_majority_gives_the_uuid_unless_an_option_overrides_it(
     assert set(ended.steps) == {f"sync_settings {pod}" for pod in changed}
 
 
-def test_without_a_majority_the_oldest_node_gives_its_secret(make_sandbox: Make) -> None:
+def test_without_a_majority_the_oldest_node_gives_its_secret(make_sandbox):
     sandbox = form_cluster(make_sandbox(3, secret=False))
     for pod in sandbox.pods:
         put(sandbox, pod, SECRET, f"secret-of-{pod}")
@@ -57,7 +56,7 @@ def test_without_a_majority_the_oldest_node_gives_its_secret(make_sandbox: Make)
     assert {ask(sandbox, pod, SECRET) for pod in sandbox.pods} == {"secret-of-couchdb-2"}
 
 
-def test_a_node_that_joins_gives_its_secret_if_no_member_has_one(newest_or_real: Make) -> None:
+def test_a_node_that_joins_gives_its_secret_if_no_member_has_one(newest_or_real):
     """Somebody has finished the second node alone, and ``run`` sets a secret on the first."""
     sandbox = newest_or_real(3, secret=False)
     finish_setup(sandbox, "couchdb-1")
@@ -66,7 +65,7 @@ def test_a_node_that_joins_gives_its_secret_if_no_member_has_one(newest_or_real:
     assert len({ask(sandbox, pod, SECRET) for pod in sandbox.pods}) == 1
 
 
-def test_the_settings_of_a_node_that_joins_do_not_count(make_sandbox: Make) -> None:
+def test_the_settings_of_a_node_that_joins_do_not_count(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     sandbox.scale(4)
     differ(sandbox, "abbb")
@@ -74,7 +73,7 @@ def test_the_settings_of_a_node_that_joins_do_not_count(make_sandbox: Make) -> N
     assert uuids(sandbox) == "aaaa"
 
 
-def test_a_pod_repairs_its_own_node(make_sandbox: Make) -> None:
+def test_a_pod_repairs_its_own_node(make_sandbox):
     sandbox = form_cluster(make_sandbox(5))
     differ(sandbox, "aaabc")
     assert run(sandbox, pod="couchdb-3").written == {"couchdb-3"}

@@ -9,18 +9,16 @@ import pytest
 from tests.support.running.runs import run
 from tests.support.setups.nodes import (
     MANY_DOCUMENTS,
-    Make,
     ask,
     assert_ready,
     create_documents,
     has_equal_copies,
 )
 from tests.support.setups.orders import with_replicated_orders
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 
-def assert_whole(sandbox: Sandbox) -> None:
+def assert_whole(sandbox):
     """Asserts that each node is a member and reads all documents, and that no step is left."""
     assert_ready(sandbox)
     assert {ask(sandbox, pod, "/orders")["doc_count"] for pod in sandbox.pods} == {MANY_DOCUMENTS}
@@ -28,7 +26,7 @@ def assert_whole(sandbox: Sandbox) -> None:
     again.expect(0, steps_except_syncs=[])
 
 
-def test_new_nodes_are_joined_and_replicate_documents(real_sandbox: Make) -> None:
+def test_new_nodes_are_joined_and_replicate_documents(real_sandbox):
     sandbox = real_sandbox(3)
     ended = run(sandbox)
     ended.expect(0)
@@ -43,7 +41,7 @@ def test_new_nodes_are_joined_and_replicate_documents(real_sandbox: Make) -> Non
 
 @pytest.mark.slow  # test_run.py has it on simulated nodes for the usual tests
 @pytest.mark.in_ci
-def test_a_new_pod_joins_the_cluster_after_a_scale_up(real_sandbox: Make) -> None:
+def test_a_new_pod_joins_the_cluster_after_a_scale_up(real_sandbox):
     sandbox = with_replicated_orders(real_sandbox)
     sandbox.scale(4)
     ended = run(sandbox, pod="couchdb-3")
@@ -54,7 +52,7 @@ def test_a_new_pod_joins_the_cluster_after_a_scale_up(real_sandbox: Make) -> Non
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_rolling_restart_only_syncs_settings_and_keeps_the_uuid(real_sandbox: Make) -> None:
+def test_a_rolling_restart_only_syncs_settings_and_keeps_the_uuid(real_sandbox):
     """A restarted container has another password hash and UUID."""
     sandbox = with_replicated_orders(real_sandbox)
     uuid = ask(sandbox, "couchdb-0", "/")["uuid"]
@@ -66,7 +64,7 @@ def test_a_rolling_restart_only_syncs_settings_and_keeps_the_uuid(real_sandbox: 
     assert_whole(sandbox)
 
 
-def test_a_lost_volume_is_refilled_before_run_ends(real_sandbox: Make) -> None:
+def test_a_lost_volume_is_refilled_before_run_ends(real_sandbox):
     sandbox = with_replicated_orders(real_sandbox)
     sandbox.lose_volume("couchdb-1")
     ended = run(sandbox)

@@ -5,12 +5,9 @@ from functools import partial
 import pytest
 
 from couchdiscover.commands.run.creation_lock import LOCK_SECONDS
-from couchdiscover_sandbox.http import Answer, Request
-from couchdiscover_sandbox.testbed import Proceed
 from tests.commands.run.test_empty_nodes import new_nodes
 from tests.support.running.runs import run
 from tests.support.running.scheduler import Load, Scheduler
-from tests.support.setups.nodes import Make
 
 FAILED_BEFORE = {Load.CALM: [13, 34], Load.BUSY: [12, 14, 16, 23, 30], Load.STALLING: [14, 17]}
 """Of the first 40 seeds for each load."""
@@ -26,13 +23,11 @@ FAILED_BEFORE = {Load.CALM: [13, 34], Load.BUSY: [12, 14, 16, 23, 30], Load.STAL
         for seed in range(40)
     ],
 )
-def test_an_image_that_waits_for_up_finds_the_system_databases(
-    make_sandbox: Make, load: Load, seed: int
-) -> None:
+def test_an_image_that_waits_for_up_finds_the_system_databases(make_sandbox, load, seed):
     sandbox, created = new_nodes(make_sandbox, 3), list[str]()
     sandbox.network.random.seed(seed)
 
-    def create_users_when_up(pod: str) -> None:
+    def create_users_when_up(pod):
         while sandbox.node(pod).maintenance in ("true", "nolb"):
             scheduler.sleep(0.1)
         created.extend(
@@ -51,11 +46,11 @@ def test_an_image_that_waits_for_up_finds_the_system_databases(
 
 
 @pytest.mark.parametrize("pause", [LOCK_SECONDS / 3, LOCK_SECONDS * 3])
-def test_a_late_admission_does_not_close_an_opened_node(make_sandbox: Make, pause: float) -> None:
+def test_a_late_admission_does_not_close_an_opened_node(make_sandbox, pause):
     sandbox, modes = new_nodes(make_sandbox, 1), list[str]()
     (pod,) = sandbox.pods
 
-    def delay_first_admission(_pod: str, request: Request, proceed: Proceed) -> Answer:
+    def delay_first_admission(_pod, request, proceed):
         if not request.path.endswith("/maintenance_mode"):
             return proceed()
         if len(scheduler.processes) == 1:

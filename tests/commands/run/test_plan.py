@@ -8,14 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import Copies, UnmappedFiles
-from couchdiscover.cluster.nodes import SECRET, UUID, Config, Node
-from couchdiscover.cluster.observation import Observation, Unaware
+from couchdiscover.cluster.nodes import SECRET, UUID, Config
+from couchdiscover.cluster.observation import Unaware
 from couchdiscover.commands.run.plan import plan_statefulset, remaining_stages, success
 from couchdiscover.commands.run.steps import FinishCluster, SetZone, SyncSettings
 from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.shards import Copy, VolumeMarker
-from couchdiscover.engine.steps import Step
-from couchdiscover.engine.verdicts import Confirm, Done, Stage
+from couchdiscover.engine.verdicts import Confirm, Done
 from couchdiscover.kube.topology import Place
 from tests.support.stubs.observations import (
     RANGE,
@@ -41,7 +40,7 @@ WIPED = [member(0, 1, 2), member(1, 0, 2), node(2)]
 UNAWARE = {Unaware("couchdb-2", f"couchdb-{n}") for n in (0, 1)}
 
 
-def in_words(stage: Stage[Step]) -> str:
+def in_words(stage):
     """Returns the steps of a stage, and the pods that it waits for first."""
     parts = [
         f"{step.key} on {step.pod}" + (f" from {step.source_pod}" if step.source_pod else "")
@@ -318,17 +317,15 @@ def in_words(stage: Stage[Step]) -> str:
         ),
     ],
 )
-def test_each_cluster_state_has_the_expected_remaining_stages(
-    seen: Observation, expected: list[str]
-) -> None:
+def test_each_cluster_state_has_the_expected_remaining_stages(seen, expected):
     assert [in_words(stage) for stage in remaining_stages(seen) if stage] == expected
 
 
-def steps_of(seen: Observation) -> list[Step]:
+def steps_of(seen):
     return [step for stage in remaining_stages(seen) for step in stage.steps]
 
 
-def marker(at: str = "2026-01-01T00:00:00Z", server_uuid: str = "") -> VolumeMarker:
+def marker(at="2026-01-01T00:00:00Z", server_uuid=""):
     """Returns a marker for the volume of pod 1."""
     return VolumeMarker(name(1), "1", {}, at=at, server_uuid=server_uuid)
 
@@ -375,7 +372,7 @@ PLACED = Config(SAME, placement="a:2")
         ),
     ],
 )
-def test_which_members_get_a_zone(nodes: list[Node], size: int, pods: list[str]) -> None:
+def test_which_members_get_a_zone(nodes, size, pods):
     """All pods run in zone a."""
     seen = observation(*nodes, size=size)
     in_zone = tuple(replace(pod, place=Place("a")) for pod in seen.topology.expected)
@@ -403,9 +400,7 @@ def test_which_members_get_a_zone(nodes: list[Node], size: int, pods: list[str])
         ),
     ],
 )
-def test_finishing_undoes_no_change_of_the_settings(
-    second: Node, secret_intended: bool, copies_settings: bool
-) -> None:
+def test_finishing_undoes_no_change_of_the_settings(second, secret_intended, copies_settings):
     seen = observation(node(0, 1), second, size=2, secret_intended=secret_intended)
     assert FinishCluster("couchdb-0", copies_settings) in steps_of(seen)
 
@@ -435,20 +430,18 @@ def test_finishing_undoes_no_change_of_the_settings(
         ),
     ],
 )
-def test_which_replaced_settings_cause_a_warning(
-    second: Node, source: str | None, replaced: tuple[str, ...]
-) -> None:
+def test_which_replaced_settings_cause_a_warning(second, source, replaced):
     seen = observation(ONE, second, member(2, 0, 1), sync_settings_from=source)
     steps = [step for step in steps_of(seen) if isinstance(step, SyncSettings)]
     assert [(step.pod, step.replaced) for step in steps] == [("couchdb-1", replaced)]
 
 
-def test_the_volume_of_an_unfinished_adoption_is_not_marked_as_verified() -> None:
+def test_the_volume_of_an_unfinished_adoption_is_not_marked_as_verified():
     seen = observation(member(0, 1), member(1, 0, volume_marker=marker(at="")), size=2)
     assert [step.pod for step in success(seen, "", []).closing] == ["couchdb-0"]
 
 
-def test_a_file_that_could_have_documents_of_its_own_delays_the_success() -> None:
+def test_a_file_that_could_have_documents_of_its_own_delays_the_success():
     seen = observation(*cluster(0, 1, 2, maps=[ORDERS]))
     assert isinstance(plan_statefulset(seen), Done)
     unmapped = UnmappedFiles(unverified={Copy(name(2), ORDERS.file(RANGE))})
@@ -470,6 +463,6 @@ UNFINISHED = [*JOINED[:2], replace(JOINED[2], state=SetupState.ENABLED, maps=nod
         pytest.param(observation(*JOINED, size=4, rollout=True), False, id="a rollout"),
     ],
 )
-def test_a_job_copies_settings_before_it_waits(seen: Observation, comes_first: bool) -> None:
+def test_a_job_copies_settings_before_it_waits(seen, comes_first):
     first = next(stage for stage in remaining_stages(seen) if stage)
     assert any(isinstance(step, SyncSettings) for step in first.steps) is comes_first

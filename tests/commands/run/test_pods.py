@@ -11,7 +11,6 @@ from couchdiscover_sandbox.couchdb.volume import File
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import (
     QUICK,
-    Make,
     ask,
     assert_ready,
     create_documents,
@@ -19,10 +18,9 @@ from tests.support.setups.nodes import (
     intercept,
     start_in_order,
 )
-from tests.support.setups.sandbox import Sandbox
 
 
-def own(sandbox: Sandbox, pod: str, *words: str) -> list[str]:
+def own(sandbox, pod, *words):
     """A run in the pod, which must be able to start, and may write to no other node; its steps."""
     ended = run(sandbox, *words, pod=pod)
     ended.expect(0)
@@ -30,7 +28,7 @@ def own(sandbox: Sandbox, pod: str, *words: str) -> list[str]:
     return ended.step_kinds
 
 
-def test_pods_that_start_in_order_do_not_wait_for_later_pods(make_sandbox: Make) -> None:
+def test_pods_that_start_in_order_do_not_wait_for_later_pods(make_sandbox):
     """OrderedReady creates a pod only when the previous one is Ready, so no pod may wait for it."""
     sandbox = start_in_order(make_sandbox(3, running=False))
     for pod in sandbox.pods:
@@ -43,7 +41,7 @@ def test_pods_that_start_in_order_do_not_wait_for_later_pods(make_sandbox: Make)
     assert_ready(sandbox)
 
 
-def test_a_hook_that_runs_before_anything_is_published(make_sandbox: Make) -> None:
+def test_a_hook_that_runs_before_anything_is_published(make_sandbox):
     """A postStart hook runs before its pod is published, so it reaches its node at POD_IP."""
     sandbox = make_sandbox(1)
     sandbox.set_phase("couchdb-0", "pending")
@@ -52,7 +50,7 @@ def test_a_hook_that_runs_before_anything_is_published(make_sandbox: Make) -> No
 
 
 @pytest.mark.slow
-def test_pods_that_are_replaced(any_sandbox: Make) -> None:
+def test_pods_that_are_replaced(any_sandbox):
     """A replaced pod rejoins with the cluster's UUID, whether its volume is kept or new."""
     sandbox = form_cluster(any_sandbox(3))
     uuid = ask(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/uuid")
@@ -68,7 +66,7 @@ def test_pods_that_are_replaced(any_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sick", ["couchdb-0", "couchdb-1"])
-def test_a_node_that_cannot_read_its_shard_maps(make_sandbox: Make, sick: str) -> None:
+def test_a_node_that_cannot_read_its_shard_maps(make_sandbox, sick):
     """Other pods start nevertheless, but not with incomplete copies."""
     sandbox = form_cluster(make_sandbox(4))
     create_documents(sandbox, sick, "orders")
@@ -83,7 +81,7 @@ def test_a_node_that_cannot_read_its_shard_maps(make_sandbox: Make, sick: str) -
     assert run(sandbox, *QUICK, pod="couchdb-2").code == 4
 
 
-def test_a_rolling_restart_of_two_pods_leaves_equal_settings(make_sandbox: Make) -> None:
+def test_a_rolling_restart_of_two_pods_leaves_equal_settings(make_sandbox):
     """Two nodes have no majority, so the pod that has just started takes the other's settings."""
     sandbox = form_cluster(make_sandbox(2))
     for pod in reversed(sandbox.pods):
@@ -93,7 +91,7 @@ def test_a_rolling_restart_of_two_pods_leaves_equal_settings(make_sandbox: Make)
     assert run(sandbox, "check").problems == {}
 
 
-def test_a_member_whose_peers_are_down_starts_quickly_with_a_warning(make_sandbox: Make) -> None:
+def test_a_member_whose_peers_are_down_starts_quickly_with_a_warning(make_sandbox):
     """The peers refuse connections, which shows at once that they are down."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-1")
@@ -105,7 +103,7 @@ def test_a_member_whose_peers_are_down_starts_quickly_with_a_warning(make_sandbo
 
 
 @pytest.mark.parametrize(("pod", "code"), [("couchdb-0", 0), ("couchdb-1", 4)])
-def test_a_fresh_pod_waits_for_every_other(make_sandbox: Make, pod: str, code: int) -> None:
+def test_a_fresh_pod_waits_for_every_other(make_sandbox, pod, code):
     """At the timeout, ``--start-alone`` lets only the first pod start. It forms no cluster."""
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-2")
@@ -115,7 +113,7 @@ def test_a_fresh_pod_waits_for_every_other(make_sandbox: Make, pod: str, code: i
     assert any("couchdb-2" in each for each in [ended.json["message"], *ended.json["warnings"]])
 
 
-def test_a_pod_waits_for_its_own_node(make_sandbox: Make) -> None:
+def test_a_pod_waits_for_its_own_node(make_sandbox):
     """A postStart hook begins before CouchDB listens. It waits even if the peers are ready."""
     sandbox = form_cluster(make_sandbox(2))
     sandbox.scale(3)

@@ -8,15 +8,12 @@ import itertools
 
 import pytest
 
-from couchdiscover_sandbox.http import Answer, Request
-from couchdiscover_sandbox.testbed import Proceed
 from tests.support.checks.guard import Guard
 from tests.support.running.runs import form_cluster, run
 from tests.support.running.scheduler import KILLED, Scheduler, run_together
 from tests.support.setups.documents import ANN_ONLY, of_copies, write
-from tests.support.setups.nodes import Make, intercept, put, start_in_order
+from tests.support.setups.nodes import intercept, put, start_in_order
 from tests.support.setups.orders import FIRST, POD, SECOND, file_on
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
 from tests.support.setups.starts import is_open, start_like_the_chart
 
@@ -24,7 +21,7 @@ QUICK = "--timeout=5s"
 MODE = "/_config/couchdb/maintenance_mode"
 
 
-def after_an_outage(make: Make, nodes: int = 3) -> Sandbox:
+def after_an_outage(make, nodes=3):
     """The pod is down, and has missed a document and a change of permissions."""
     sandbox = form_cluster(make(nodes))
     put(sandbox, FIRST, f"/orders?q=1&n={nodes}")
@@ -37,13 +34,13 @@ def after_an_outage(make: Make, nodes: int = 3) -> Sandbox:
     return sandbox
 
 
-def serves_old_answers(sandbox: Sandbox) -> bool:
+def serves_old_answers(sandbox):
     file = file_on(sandbox, POD)
     is_outdated = "d1" not in file.docs or file.settings.get("_security") != ANN_ONLY
     return is_outdated and sandbox.node(POD).maintenance != "true"
 
 
-def start_open(sandbox: Sandbox) -> None:
+def start_open(sandbox):
     """Starts the pod as a manifest without our ini file does."""
     sandbox.pause_replication(POD)
     sandbox.initialize(POD)
@@ -51,7 +48,7 @@ def start_open(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.parametrize("pod", [POD, None], ids=["in the pod", "in a Job"])
-def test_the_node_stays_closed_until_it_has_caught_up(make_sandbox: Make, pod: str | None) -> None:
+def test_the_node_stays_closed_until_it_has_caught_up(make_sandbox, pod):
     sandbox, seen = after_an_outage(make_sandbox), set[bool]()
     sandbox.pause_replication(POD)
     start_like_the_chart(sandbox, POD)
@@ -65,7 +62,7 @@ def test_the_node_stays_closed_until_it_has_caught_up(make_sandbox: Make, pod: s
     assert of_copies(sandbox, "orders", "_security") == [ANN_ONLY] * 3
 
 
-def test_all_pods_start_at_once(make_sandbox: Make) -> None:
+def test_all_pods_start_at_once(make_sandbox):
     sandbox, seen = after_an_outage(make_sandbox), set[bool]()
     for pod in sandbox.pods:
         sandbox.stop(pod)
@@ -78,7 +75,7 @@ def test_all_pods_start_at_once(make_sandbox: Make) -> None:
     assert all(is_open(sandbox, pod) for pod in sandbox.pods)
 
 
-def test_all_pods_start_in_order(make_sandbox: Make) -> None:
+def test_all_pods_start_in_order(make_sandbox):
     sandbox = start_in_order(after_an_outage(make_sandbox))
     for pod in sandbox.pods:
         sandbox.stop(pod)
@@ -94,9 +91,7 @@ def test_all_pods_start_in_order(make_sandbox: Make) -> None:
 
 @pytest.mark.parametrize("peers", [[FIRST], [FIRST, SECOND]], ids=["one", "both"])
 @pytest.mark.parametrize("state", ["down", "silent", "closed", "in the user's mode"])
-def test_the_node_opens_with_what_its_running_peers_have(
-    make_sandbox: Make, peers: list[str], state: str
-) -> None:
+def test_the_node_opens_with_what_its_running_peers_have(make_sandbox, peers, state):
     sandbox = after_an_outage(make_sandbox)
     for peer in peers:
         if state == "down":
@@ -117,7 +112,7 @@ def test_the_node_opens_with_what_its_running_peers_have(
     assert [sandbox.node(peer).maintenance for peer in peers] == modes
 
 
-def test_permissions_without_a_majority_are_left_alone(make_sandbox: Make) -> None:
+def test_permissions_without_a_majority_are_left_alone(make_sandbox):
     sandbox = after_an_outage(make_sandbox)
     sandbox.stop(FIRST)
     start_like_the_chart(sandbox, POD)
@@ -126,11 +121,11 @@ def test_permissions_without_a_majority_are_left_alone(make_sandbox: Make) -> No
     assert "correct_security" not in ended.step_kinds
 
 
-def test_permissions_that_change_while_we_correct_them(make_sandbox: Make) -> None:
+def test_permissions_that_change_while_we_correct_them(make_sandbox):
     sandbox, newest = after_an_outage(make_sandbox), {"members": {"names": ["bob"]}}
     start_like_the_chart(sandbox, POD)
 
-    def change_first(_pod: str, request: Request, proceed: Proceed) -> Answer:
+    def change_first(_pod, request, proceed):
         if request.is_write and request.path.endswith("/_security") and request.json() != newest:
             sandbox.ask(FIRST, "PUT", "/orders/_security", newest)
         return proceed()
@@ -140,12 +135,12 @@ def test_permissions_that_change_while_we_correct_them(make_sandbox: Make) -> No
     assert of_copies(sandbox, "orders", "_security") == [newest] * 3
 
 
-def test_a_restart_right_before_the_opening_is_caught_up_too(make_sandbox: Make) -> None:
+def test_a_restart_right_before_the_opening_is_caught_up_too(make_sandbox):
     sandbox = after_an_outage(make_sandbox)
     start_like_the_chart(sandbox, POD)
     sandbox.network.skip(60)
 
-    def restart(_pod: str, request: Request) -> None:
+    def restart(_pod, request):
         if request.path.endswith("/_system") and _pod == POD:  # for the lock
             sandbox.intercept = None
             sandbox.node(POD).stop()
@@ -159,7 +154,7 @@ def test_a_restart_right_before_the_opening_is_caught_up_too(make_sandbox: Make)
     assert sandbox.node(POD).maintenance == "true"
 
 
-def test_a_single_node_opens_while_others_are_joining_it(make_sandbox: Make) -> None:
+def test_a_single_node_opens_while_others_are_joining_it(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     sandbox.scale(3)
     for pod in sandbox.pods:
@@ -172,11 +167,11 @@ def test_a_single_node_opens_while_others_are_joining_it(make_sandbox: Make) -> 
 # --- manifests that start CouchDB open ---
 
 
-def test_the_own_run_closes_the_node_before_its_slow_requests(make_sandbox: Make) -> None:
+def test_the_own_run_closes_the_node_before_its_slow_requests(make_sandbox):
     sandbox, seen = after_an_outage(make_sandbox), set[bool]()
     start_open(sandbox)
 
-    def look(_pod: str, request: Request) -> None:
+    def look(_pod, request):
         if request.path.endswith("/_all_dbs"):
             seen.add(serves_old_answers(sandbox))
         if request.path.endswith("/_sync_shards"):
@@ -192,7 +187,7 @@ def test_the_own_run_closes_the_node_before_its_slow_requests(make_sandbox: Make
 @pytest.mark.parametrize(
     "case", ["a Job", "a Ready pod", "--no-wait-for-copies", "the user's nolb"]
 )
-def test_runs_that_do_not_close_a_node(make_sandbox: Make, case: str) -> None:
+def test_runs_that_do_not_close_a_node(make_sandbox, case):
     sandbox = after_an_outage(make_sandbox)
     start_open(sandbox)
     if case == "a Ready pod":
@@ -206,7 +201,7 @@ def test_runs_that_do_not_close_a_node(make_sandbox: Make, case: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("starts_closed", [True, False], ids=["starts closed", "starts open"])
-def test_a_run_is_killed_after_each_write(make_sandbox: Make, starts_closed: bool) -> None:
+def test_a_run_is_killed_after_each_write(make_sandbox, starts_closed):
     for writes in itertools.count():
         sandbox = after_an_outage(make_sandbox)
         if starts_closed:

@@ -12,7 +12,6 @@ from tests.support.running.runs import form_cluster, run
 from tests.support.running.scheduler import run_together
 from tests.support.setups.nodes import (
     QUICK,
-    Make,
     ask,
     assert_ready,
     create_documents,
@@ -30,7 +29,7 @@ OLD, NEW = "3.3.3", "3.5.2"
 """CouchDB 3.3 takes a newer password hash for a plain password, and then refuses the right one."""
 
 
-def assert_logins(sandbox: Sandbox) -> None:
+def assert_logins(sandbox):
     """Asserts that every node accepts the administrator's password."""
     for pod in sandbox.pods:
         answer = send_request(sandbox, pod, "/_node/_local")
@@ -52,7 +51,7 @@ ROLLOUTS: dict[str, tuple[Callable[[Sandbox], object], Callable[[Sandbox, str], 
 
 
 @pytest.mark.parametrize("kind", ROLLOUTS)
-def test_logins_and_data_survive_each_kind_of_rollout(make_sandbox: Make, kind: str) -> None:
+def test_logins_and_data_survive_each_kind_of_rollout(make_sandbox, kind):
     """An upgrade is also undone: 3.3 does not see what 3.5 has written to its volume."""
     no_lockout = {"chttpd_auth_lockout": {"mode": "off"}}  # all runs have the same address
     sandbox = form_cluster(make_sandbox(3, version=OLD, ini=no_lockout))
@@ -69,7 +68,7 @@ def test_logins_and_data_survive_each_kind_of_rollout(make_sandbox: Make, kind: 
     assert has_equal_copies(sandbox, "orders")
 
 
-def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox: Make) -> None:
+def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox):
     """Messages name the disconnected pod and the cookie, both once."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.rotate(cookie="another-cookie-of-the-test")
@@ -82,7 +81,7 @@ def test_the_cookie_is_changed_and_the_rollout_stops_half_way(make_sandbox: Make
         assert "couchdb-0" not in ended.last_line
 
 
-def test_a_new_cookie_stops_the_rollout_until_all_pods_restart(newest_or_real: Make) -> None:
+def test_a_new_cookie_stops_the_rollout_until_all_pods_restart(newest_or_real):
     """With five nodes, the first new pod cannot reach some ranges. Then the steps of
     docs/how-to/rotation.md follow, which are also a cold start."""
     sandbox = form_cluster(newest_or_real(5))
@@ -104,7 +103,7 @@ def test_a_new_cookie_stops_the_rollout_until_all_pods_restart(newest_or_real: M
         assert len(ask(sandbox, pod, "/orders/_all_docs")["rows"]) == 20
 
 
-def test_finishing_keeps_the_secret_that_a_rollout_brings(newest_or_real: Make) -> None:
+def test_finishing_keeps_the_secret_that_a_rollout_brings(newest_or_real):
     """``finish_cluster`` would copy the old secret of the first pod to the pod with the new one."""
     sandbox, secret = newest_or_real(2), "another-secret-of-the-test"
     sandbox.rotate(secret=secret)
@@ -115,7 +114,7 @@ def test_finishing_keeps_the_secret_that_a_rollout_brings(newest_or_real: Make) 
     assert_ready(form_cluster(sandbox))
 
 
-def test_nodes_get_a_host_name_after_their_first_start(make_sandbox: Make) -> None:
+def test_nodes_get_a_host_name_after_their_first_start(make_sandbox):
     """Each volume still lists a member without a host name."""
     sandbox = make_sandbox(3)
     for pod in sandbox.pods:
@@ -124,7 +123,7 @@ def test_nodes_get_a_host_name_after_their_first_start(make_sandbox: Make) -> No
     assert run(sandbox, "check").code == 0
 
 
-def test_the_cookie_is_changed_while_all_pods_are_down(make_sandbox: Make) -> None:
+def test_the_cookie_is_changed_while_all_pods_are_down(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.rotate(cookie="another-cookie-of-the-test")
@@ -141,9 +140,7 @@ def test_the_cookie_is_changed_while_all_pods_are_down(make_sandbox: Make) -> No
 
 @pytest.mark.parametrize("newer", ["couchdb-0", "couchdb-1"])
 @pytest.mark.parametrize("in_pods", [False, True], ids=["in a Job", "in pods"])
-def test_a_new_statefulset_with_two_versions_accepts_all_logins(
-    make_sandbox: Make, newer: str, in_pods: bool
-) -> None:
+def test_a_new_statefulset_with_two_versions_accepts_all_logins(make_sandbox, newer, in_pods):
     """The cluster is finished through a node whose password hash all nodes can read.
 
     With a configured secret, CouchDB must copy no settings, so each release keeps its own hash.

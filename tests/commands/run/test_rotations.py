@@ -14,7 +14,7 @@ from tests.support.running.in_process import run_here
 from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import form_cluster, run
 from tests.support.running.scheduler import run_together
-from tests.support.setups.nodes import Make, assert_ready
+from tests.support.setups.nodes import assert_ready
 from tests.support.setups.sandbox import Sandbox
 
 NEW = "c" * 32
@@ -25,7 +25,7 @@ Steps = Iterator[None]
 """Yields between two steps."""
 
 
-def restart(sandbox: Sandbox, pod: str) -> None:
+def restart(sandbox, pod):
     """Without the promises of ``run(…)``: sessions can fail during a rollout, as the page says. A
     pod with a new cookie may stay out."""
     sandbox.network.skip(30)
@@ -33,12 +33,12 @@ def restart(sandbox: Sandbox, pod: str) -> None:
     run_here(sandbox, ["--timeout=10s"], sandbox.environment(pod) | FORMER)
 
 
-def set_on(sandbox: Sandbox, pod: str, key: str, value: str | None) -> None:
+def set_on(sandbox, pod, key, value):
     section, name = key.split("/")
     sandbox.node(pod).config.set(section, name, value)
 
 
-def pods_with(sandbox: Sandbox, key: str, wanted: str | None) -> set[str]:
+def pods_with(sandbox, key, wanted):
     values = {pod: sandbox.node(pod).config.get(*key.split("/")) for pod in sandbox.pods}
     return {
         pod
@@ -47,7 +47,7 @@ def pods_with(sandbox: Sandbox, key: str, wanted: str | None) -> set[str]:
     }
 
 
-def roll_out(sandbox: Sandbox, **values: str) -> Steps:
+def roll_out(sandbox, **values):
     sandbox.rotate(**values)
     yield
     sandbox.set_rollout(is_running=True)
@@ -57,7 +57,7 @@ def roll_out(sandbox: Sandbox, **values: str) -> Steps:
     sandbox.set_rollout(is_running=False)
 
 
-def restart_all(sandbox: Sandbox, **values: str) -> Steps:
+def restart_all(sandbox, **values):
     sandbox.rotate(**values)
     yield
     for pod in sandbox.pods:
@@ -66,13 +66,13 @@ def restart_all(sandbox: Sandbox, **values: str) -> Steps:
         ended.expect(0)
 
 
-def copy_from_one_node(sandbox: Sandbox, key: str) -> Steps:
+def copy_from_one_node(sandbox, key):
     set_on(sandbox, "couchdb-1", key, NEW)
     yield
     run(sandbox, "--sync-settings-from=couchdb-1").expect(0)
 
 
-def delete_administrator(sandbox: Sandbox) -> Steps:
+def delete_administrator(sandbox):
     password_hash = hash_password(NEW)
     for pod in sandbox.pods:
         set_on(sandbox, pod, BACKUP, password_hash)
@@ -81,7 +81,7 @@ def delete_administrator(sandbox: Sandbox) -> Steps:
         yield
 
 
-def change_configured_uuid(sandbox: Sandbox) -> Steps:
+def change_configured_uuid(sandbox):
     sandbox._ini["couchdb"] = {"uuid": NEW}
     sandbox.rotate()
     yield
@@ -104,7 +104,7 @@ ROTATIONS: dict[str, tuple[Callable[[Sandbox], Steps], str, str | None]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("pod", ["couchdb-0", "couchdb-2"])
 @pytest.mark.parametrize("name", ROTATIONS)
-def test_a_restart_between_any_two_steps(make_sandbox: Make, name: str, pod: str) -> None:
+def test_a_restart_between_any_two_steps(make_sandbox, name, pod):
     rotate, key, value = ROTATIONS[name]
     options = {"secret": False} if name == "generated secret" else {}
     for moment in itertools.count():
@@ -122,9 +122,7 @@ def test_a_restart_between_any_two_steps(make_sandbox: Make, name: str, pod: str
 
 @pytest.mark.parametrize("old_pods", [1, 2])
 @pytest.mark.parametrize("key", [ADMIN, SECRET, UUID])
-def test_pods_return_with_local_d_on_an_old_pvc(
-    make_sandbox: Make, key: str, old_pods: int
-) -> None:
+def test_pods_return_with_local_d_on_an_old_pvc(make_sandbox, key, old_pods):
     """The pods have missed a rotation. Even as a majority, they must not undo it on a peer."""
     sandbox = form_cluster(make_sandbox(3, secret=False))
     returning, changed = sandbox.pods[:old_pods], sandbox.pods[old_pods:]

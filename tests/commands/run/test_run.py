@@ -5,30 +5,27 @@ while a node is missing, sending too many requests, and locking the administrato
 failed logins.
 """
 
-from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.nodes import (
     ANN,
     USER,
-    Make,
     ask,
     assert_ready,
     finish_setup,
     intercept,
     put,
 )
-from tests.support.setups.sandbox import Sandbox
 
 PERUSER = "/_node/_local/_config/couch_peruser/enable"
 
 
-def settled(sandbox: Sandbox) -> None:
+def settled(sandbox):
     """Every node is a member, and another run takes no step and writes nothing."""
     assert_ready(sandbox)
     ended = run(sandbox)
@@ -46,9 +43,7 @@ def settled(sandbox: Sandbox) -> None:
         (3, {"secret": False}, ["add_node", "add_node", "finish_cluster", "set_session_secret"]),
     ],
 )
-def test_new_nodes_become_a_working_cluster(
-    any_sandbox: Make, nodes: int, options: dict[str, bool], steps: list[str]
-) -> None:
+def test_new_nodes_become_a_working_cluster(any_sandbox, nodes, options, steps):
     sandbox = any_sandbox(nodes, **options)
     ended = run(sandbox)
     ended.expect(0, reason=None)
@@ -62,7 +57,7 @@ def test_new_nodes_become_a_working_cluster(
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_requests_grow_linearly_with_the_nodes(make_sandbox: Make, nodes: int) -> None:
+def test_requests_grow_linearly_with_the_nodes(make_sandbox, nodes):
     """The simulated nodes learn of new members at once, so that no request is spent on waiting."""
     sandbox = make_sandbox(nodes, pace=0.0)
     copies = 2 * 12  # of the system databases: their counts, and their permissions
@@ -70,7 +65,7 @@ def test_requests_grow_linearly_with_the_nodes(make_sandbox: Make, nodes: int) -
     assert len(run(sandbox).requests) <= 12 * nodes + 8 + copies
 
 
-def test_shard_maps_are_read_from_one_node(make_sandbox: Make) -> None:
+def test_shard_maps_are_read_from_one_node(make_sandbox):
     """CouchDB's checkpoints prove that the other nodes have the same ones."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.network.skip(60)
@@ -82,7 +77,7 @@ def test_shard_maps_are_read_from_one_node(make_sandbox: Make) -> None:
         sandbox.node("couchdb-1").dbs.local.clear()
 
 
-def test_nodes_that_are_not_enabled(make_sandbox: Make) -> None:
+def test_nodes_that_are_not_enabled(make_sandbox):
     sandbox = make_sandbox(3, ini={"chttpd": {"bind_address": "127.0.0.1"}})
     ended = run(sandbox)
     assert ended.step_kinds[:3] == ["enable_cluster"] * 3
@@ -90,16 +85,14 @@ def test_nodes_that_are_not_enabled(make_sandbox: Make) -> None:
     settled(sandbox)
 
 
-def test_a_node_that_is_set_up_as_a_single_one(make_sandbox: Make) -> None:
+def test_a_node_that_is_set_up_as_a_single_one(make_sandbox):
     sandbox = make_sandbox(1, ini={"cluster": {"n": "1"}})
     assert run(sandbox).step_kinds == ["enable_single_node"]
     assert run(sandbox).steps == []
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_scale_up_adds_the_new_nodes_without_finishing_again(
-    any_sandbox: Make, nodes: int
-) -> None:
+def test_a_scale_up_adds_the_new_nodes_without_finishing_again(any_sandbox, nodes):
     """If the cluster had only one node, the system databases also get their missing copies."""
     sandbox = form_cluster(any_sandbox(nodes))
     put(sandbox, "couchdb-0", "/orders")
@@ -116,7 +109,7 @@ def test_a_scale_up_adds_the_new_nodes_without_finishing_again(
     settled(sandbox)
 
 
-def test_a_cluster_that_was_finished_too_early(make_sandbox: Make) -> None:
+def test_a_cluster_that_was_finished_too_early(make_sandbox):
     sandbox = make_sandbox(3)
     finish_setup(sandbox, "couchdb-1")
     ended = run(sandbox)
@@ -125,7 +118,7 @@ def test_a_cluster_that_was_finished_too_early(make_sandbox: Make) -> None:
     settled(sandbox)
 
 
-def test_empty_system_databases_on_each_node(any_sandbox: Make) -> None:
+def test_empty_system_databases_on_each_node(any_sandbox):
     """Scripts create them before the nodes are joined. Joining loses nothing."""
     sandbox = any_sandbox(3)
     for pod in sandbox.pods:
@@ -145,7 +138,7 @@ def test_empty_system_databases_on_each_node(any_sandbox: Make) -> None:
         assert len({file.partition(".")[2] for file in files if "/_users." in file}) == 1, files
 
 
-def test_files_with_the_names_of_the_clusters_files_stay(make_sandbox: Make) -> None:
+def test_files_with_the_names_of_the_clusters_files_stay(make_sandbox):
     """Another run may add the node as soon as its own shard map is deleted.
 
     From then on, files with these names are the cluster's copies, so we must not delete them.
@@ -156,7 +149,7 @@ def test_files_with_the_names_of_the_clusters_files_stay(make_sandbox: Make) -> 
             put(sandbox, pod, "/_users")
     deleted = []
 
-    def note_deletion(_: str, request: Request) -> None:
+    def note_deletion(_, request):
         if request.method == "DELETE" and "shards" in request.path:
             deleted.append(request.path)
 
@@ -169,7 +162,7 @@ def test_files_with_the_names_of_the_clusters_files_stay(make_sandbox: Make) -> 
     run(sandbox, "check").expect(0, problems={})
 
 
-def test_a_user_on_one_node_before_it_joins(make_sandbox: Make) -> None:
+def test_a_user_on_one_node_before_it_joins(make_sandbox):
     sandbox = make_sandbox(3)
     for pod in sandbox.pods:
         put(sandbox, pod, "/_users")
@@ -180,7 +173,7 @@ def test_a_user_on_one_node_before_it_joins(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("pod", [None, "couchdb-2"], ids=["a Job", "a pod"])
-def test_peruser_is_enabled_on_a_node_that_joins_late(make_sandbox: Make, pod: str | None) -> None:
+def test_peruser_is_enabled_on_a_node_that_joins_late(make_sandbox, pod):
     ini = {"couch_peruser": {"enable": "true", "cluster_start_period": "60"}}
     sandbox = form_cluster(make_sandbox(2, ini=ini))
     sandbox.scale(3)
@@ -191,7 +184,7 @@ def test_peruser_is_enabled_on_a_node_that_joins_late(make_sandbox: Make, pod: s
     assert "couch_peruser" not in str(warnings), "nothing is left for the user to do"
 
 
-def test_a_rollout_may_disable_peruser_before_the_first_run(make_sandbox: Make) -> None:
+def test_a_rollout_may_disable_peruser_before_the_first_run(make_sandbox):
     sandbox = form_cluster(make_sandbox(2, ini={"couch_peruser": {"enable": "false"}}))
     for pod in sandbox.pods:
         del sandbox.node(pod).dbs.local["couchdiscover"]  # the volume marker
@@ -200,19 +193,19 @@ def test_a_rollout_may_disable_peruser_before_the_first_run(make_sandbox: Make) 
     run(sandbox, pod="couchdb-1").expect(0, steps=[])
 
 
-def test_a_run_warns_if_all_nodes_have_disabled_peruser(make_sandbox: Make) -> None:
+def test_a_run_warns_if_all_nodes_have_disabled_peruser(make_sandbox):
     sandbox = make_sandbox(2, ini={"couch_peruser": {"enable": "true"}})
     sandbox.network.skip(60)
     assert "`[couch_peruser] enable` is false" in str(run(sandbox).expect(0).json["warnings"])
 
 
-def test_peruser_is_enabled_again(make_sandbox: Make) -> None:
+def test_peruser_is_enabled_again(make_sandbox):
     """CouchDB disables it if ``_users`` does not exist 5 s after its start."""
     sandbox = make_sandbox(
         2, ini={"couch_peruser": {"enable": "true", "cluster_start_period": "600"}}
     )
 
-    def disable() -> None:
+    def disable():
         for pod in sandbox.pods:
             sandbox.node(pod).config.set("couch_peruser", "enable", "false")
 
@@ -223,7 +216,7 @@ def test_peruser_is_enabled_again(make_sandbox: Make) -> None:
     assert run(sandbox).steps == [], "somebody could have disabled it on purpose"
 
 
-def test_databases_that_are_asked_for(make_sandbox: Make) -> None:
+def test_databases_that_are_asked_for(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     named = {"COUCHDISCOVER_ENSURE_DB": "b,a"}
     for command in ("plan", "run"):
@@ -235,7 +228,7 @@ def test_databases_that_are_asked_for(make_sandbox: Make) -> None:
     assert run(sandbox, "--ensure-db", "a", "--ensure-db", "b").steps == []
 
 
-def test_other_names_ordinals_and_domain(make_sandbox: Make) -> None:
+def test_other_names_ordinals_and_domain(make_sandbox):
     names = {"statefulset": "my-couch-db", "namespace": "data", "domain": "k8s.example.org"}
     sandbox = form_cluster(make_sandbox(3, **names, ordinals_start=9))
     assert (
@@ -246,7 +239,7 @@ def test_other_names_ordinals_and_domain(make_sandbox: Make) -> None:
     settled(sandbox)
 
 
-def test_options_allow_fewer_pods_or_a_single_copy(make_sandbox: Make) -> None:
+def test_options_allow_fewer_pods_or_a_single_copy(make_sandbox):
     fewer = run(make_sandbox(3), "--size", "2")
     fewer.expect(0)
     assert fewer.json["expected_pods"] == ["couchdb-0", "couchdb-1"]
@@ -258,7 +251,7 @@ def test_options_allow_fewer_pods_or_a_single_copy(make_sandbox: Make) -> None:
 # --- what it waits for ---
 
 
-def test_a_node_that_stays_down_causes_a_timeout_without_writes(make_sandbox: Make) -> None:
+def test_a_node_that_stays_down_causes_a_timeout_without_writes(make_sandbox):
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-1")
     for timeout in ("0", "10s"):
@@ -275,7 +268,7 @@ def test_a_node_that_stays_down_causes_a_timeout_without_writes(make_sandbox: Ma
     settled(sandbox)
 
 
-def test_a_scale_down_ends_the_wait(make_sandbox: Make) -> None:
+def test_a_scale_down_ends_the_wait(make_sandbox):
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-2")
     call_after_requests(sandbox, "/statefulsets/couchdb", lambda: sandbox.scale(2), times=2)
@@ -283,7 +276,7 @@ def test_a_scale_down_ends_the_wait(make_sandbox: Make) -> None:
     settled(sandbox)
 
 
-def test_a_node_with_another_cookie(any_sandbox: Make) -> None:
+def test_a_node_with_another_cookie(any_sandbox):
     """It never connects, and the cluster is not finished without it."""
     sandbox = any_sandbox(2, pod_options={"couchdb-1": {"cookie": "another"}})
     ended = run(sandbox, "--timeout", "6s")
@@ -298,7 +291,7 @@ def test_a_node_with_another_cookie(any_sandbox: Make) -> None:
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "not it"}
 
 
-def test_our_own_credentials_take_priority(make_sandbox: Make, tmp_path: Path) -> None:
+def test_our_own_credentials_take_priority(make_sandbox, tmp_path):
     """couchdiscover's own variables take priority over the credentials of CouchDB's container."""
     sandbox = make_sandbox(1)
     file = tmp_path / "password"
@@ -310,7 +303,7 @@ def test_our_own_credentials_take_priority(make_sandbox: Make, tmp_path: Path) -
     assert run(sandbox, "plan", **WRONG, **first).code == 3
 
 
-def test_a_wrong_password_locks_nobody_out(any_sandbox: Make) -> None:
+def test_a_wrong_password_locks_nobody_out(any_sandbox):
     """CouchDB locks an account after five failed logins, so two commands must stay below that."""
     sandbox = any_sandbox(2)
     for _ in range(2):
@@ -318,7 +311,7 @@ def test_a_wrong_password_locks_nobody_out(any_sandbox: Make) -> None:
     assert run(sandbox).code == 0
 
 
-def test_a_locked_account_is_not_asked_again(make_sandbox: Make) -> None:
+def test_a_locked_account_is_not_asked_again(make_sandbox):
     sandbox = make_sandbox(1)
     for _ in range(3):
         run(sandbox, **WRONG)
@@ -327,12 +320,12 @@ def test_a_locked_account_is_not_asked_again(make_sandbox: Make) -> None:
     assert len([each for each in ended.requests if each.status in (401, 403)]) == 1
 
 
-def test_a_first_boot_that_refuses_the_right_password(make_sandbox: Make) -> None:
+def test_a_first_boot_that_refuses_the_right_password(make_sandbox):
     """A new node rejects the password for a moment, until CouchDB has hashed it."""
     sandbox = make_sandbox(2)
     left = ["couchdb-0", "couchdb-1"]
 
-    def refuse(pod: str, _request: Request) -> Response | None:
+    def refuse(pod, _request):
         if pod not in left:
             return None
         left.remove(pod)

@@ -4,12 +4,11 @@ import pytest
 
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make
 
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_no_log_has_a_secret(real_sandbox: Make) -> None:
+def test_no_log_has_a_secret(real_sandbox):
     """These nodes do not mask the session secret, as our manifests would make them."""
     sandbox = form_cluster(real_sandbox(2))
     sandbox.scale(3)

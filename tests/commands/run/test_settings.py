@@ -8,11 +8,9 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from hashlib import pbkdf2_hmac
-from pathlib import Path
 
 import pytest
 import requests
@@ -20,14 +18,12 @@ from requests.auth import HTTPBasicAuth
 
 from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover_sandbox.couchdb.config import hash_password
-from couchdiscover_sandbox.http import Request
 from couchdiscover_sandbox.manifests import add
 from couchdiscover_sandbox.real import RealNode
-from tests.support.running.processes import MAX_SECONDS, Result
+from tests.support.running.processes import MAX_SECONDS
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.running.scheduler import run_together
 from tests.support.setups.nodes import (
-    Make,
     ask,
     assert_ready,
     intercept,
@@ -38,7 +34,6 @@ from tests.support.setups.nodes import (
     start_pod,
     stop_pods,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -50,21 +45,21 @@ CHOSEN = "c" * 32
 QUICK_LOGINS = {"chttpd_auth": {"iterations": "10"}, "chttpd_auth_lockout": {"mode": "off"}}
 
 
-def succeed(sandbox: Sandbox, *words: str, pod: str | None = None) -> Result:
+def succeed(sandbox, *words, pod=None):
     ended = run(sandbox, *words, pod=pod)
     ended.expect(0)
     return ended
 
 
-def warns(ended: Result, text: str) -> bool:
+def warns(ended, text):
     return any(text in warning for warning in ended.json["warnings"])
 
 
-def accepting(sandbox: Sandbox, user: str, password: str) -> list[str]:
+def accepting(sandbox, user, password):
     """Returns the pods that accept this administrator."""
     credentials = HTTPBasicAuth(user.encode(), password.encode())
 
-    def accepts(pod: str) -> bool:
+    def accepts(pod):
         host, port = sandbox.address(pod)
         url, proxies = f"http://{host}:{port}/_membership", {"no_proxy": host}
         return requests.get(url, auth=credentials, timeout=MAX_SECONDS, proxies=proxies).ok
@@ -72,7 +67,7 @@ def accepting(sandbox: Sandbox, user: str, password: str) -> list[str]:
     return list(filter(accepts, sandbox.pods))
 
 
-def set_backup(sandbox: Sandbox, password: str, *pods: str) -> None:
+def set_backup(sandbox, password, *pods):
     """Sets the password of a second administrator. Real nodes hash it a moment later."""
     for pod in pods:
         put(sandbox, pod, BACKUP, password)
@@ -82,12 +77,12 @@ def set_backup(sandbox: Sandbox, password: str, *pods: str) -> None:
     )
 
 
-def uuids(sandbox: Sandbox) -> set[str]:
+def uuids(sandbox):
     """Returns the nodes' UUIDs. Like any client, this makes a node without one generate it."""
     return {ask(sandbox, pod, "/")["uuid"] for pod in sandbox.pods}
 
 
-def restart_all(sandbox: Sandbox) -> None:
+def restart_all(sandbox):
     for pod in sandbox.pods:
         sandbox.stop(pod)
     for pod in sandbox.pods:
@@ -97,7 +92,7 @@ def restart_all(sandbox: Sandbox) -> None:
 # --- passwords ---
 
 
-def test_another_administrator_is_changed_and_deleted_node_by_node(newest_or_real: Make) -> None:
+def test_another_administrator_is_changed_and_deleted_node_by_node(newest_or_real):
     sandbox = form_cluster(newest_or_real(3, ini=QUICK_LOGINS))
     first, *others = sandbox.pods
     set_backup(sandbox, LEAKED, first)
@@ -125,7 +120,7 @@ def test_another_administrator_is_changed_and_deleted_node_by_node(newest_or_rea
 
 
 @pytest.mark.parametrize("in_pods", [False, True], ids=["in a Job", "in pods"])
-def test_finishing_copies_no_other_administrator(make_sandbox: Make, in_pods: bool) -> None:
+def test_finishing_copies_no_other_administrator(make_sandbox, in_pods):
     sandbox = start_in_order(make_sandbox(3))
     set_backup(sandbox, LEAKED, "couchdb-0")
     set_backup(sandbox, NEW, "couchdb-1")
@@ -137,7 +132,7 @@ def test_finishing_copies_no_other_administrator(make_sandbox: Make, in_pods: bo
 
 
 @pytest.mark.parametrize("changed", ["couchdb-0", "couchdb-2"], ids=["source", "target"])
-def test_the_own_password_is_changed_at_any_moment(make_sandbox: Make, changed: str) -> None:
+def test_the_own_password_is_changed_at_any_moment(make_sandbox, changed):
     """The new hash has the old salt, so that couchdiscover's session stays valid."""
     for requests_before in range(2, 5):  # during the observation, and twice after it
         sandbox = form_cluster(make_sandbox(3))
@@ -154,7 +149,7 @@ def test_the_own_password_is_changed_at_any_moment(make_sandbox: Make, changed: 
 
 
 @pytest.mark.parametrize("added_before", [False, True])
-def test_the_administrator_gets_a_new_name(make_sandbox: Make, added_before: bool) -> None:
+def test_the_administrator_gets_a_new_name(make_sandbox, added_before):
     sandbox = form_cluster(make_sandbox(3))
     before, password = uuids(sandbox), sandbox.deployment.password
     for pod in sandbox.pods if added_before else ():
@@ -170,7 +165,7 @@ def test_the_administrator_gets_a_new_name(make_sandbox: Make, added_before: boo
     assert uuids(sandbox) == before
 
 
-def test_replacing_a_secret_is_a_warning(make_sandbox: Make) -> None:
+def test_replacing_a_secret_is_a_warning(make_sandbox):
     sandbox = form_cluster(make_sandbox(3, secret=False))
     sandbox.restart("couchdb-1")
     assert succeed(sandbox).json["warnings"] == []
@@ -179,15 +174,13 @@ def test_replacing_a_secret_is_a_warning(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("is_corrected", [False, True], ids=["by this run", "by another run"])
-def test_only_the_run_that_replaces_a_uuid_warns_of_it(
-    make_sandbox: Make, is_corrected: bool
-) -> None:
+def test_only_the_run_that_replaces_a_uuid_warns_of_it(make_sandbox, is_corrected):
     """The other run corrects the UUID after this run has read the node's settings."""
     sandbox = form_cluster(make_sandbox(3))
     of_cluster = ask(sandbox, "couchdb-1", UUID)
     put(sandbox, "couchdb-1", UUID, CHOSEN)
 
-    def correct(pod: str, request: Request) -> None:
+    def correct(pod, request):
         if is_corrected and pod == "couchdb-1" and request.path.endswith("/_all_dbs"):
             sandbox.intercept = None
             put(sandbox, "couchdb-1", UUID, of_cluster)
@@ -198,12 +191,12 @@ def test_only_the_run_that_replaces_a_uuid_warns_of_it(
     assert ask(sandbox, "couchdb-1", UUID) == of_cluster
 
 
-def test_a_secret_that_was_set_after_the_observation_stays(make_sandbox: Make) -> None:
+def test_a_secret_that_was_set_after_the_observation_stays(make_sandbox):
     """Another run could have set it, verified the nodes, and exited."""
     sandbox = form_cluster(make_sandbox(3, secret=False))
     restart_all(sandbox)
 
-    def set_everywhere() -> None:
+    def set_everywhere():
         for pod in sandbox.pods:
             sandbox.node(pod).config.set("chttpd_auth", "secret", NEW)
 
@@ -218,7 +211,7 @@ def test_a_secret_that_was_set_after_the_observation_stays(make_sandbox: Make) -
 # --- the ini file ---
 
 
-def test_a_setting_that_cannot_be_saved(make_sandbox: Make) -> None:
+def test_a_setting_that_cannot_be_saved(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.restart("couchdb-1")
     sandbox.node("couchdb-1").config.write_error = "erofs"
@@ -227,7 +220,7 @@ def test_a_setting_that_cannot_be_saved(make_sandbox: Make) -> None:
     assert_ready(sandbox)
 
 
-def test_a_real_node_cannot_write_its_ini_file(real_sandbox: Make) -> None:
+def test_a_real_node_cannot_write_its_ini_file(real_sandbox):
     sandbox = form_cluster(real_sandbox(2, ini=QUICK_LOGINS))
     sandbox.restart("couchdb-1")
     node = sandbox.nodes["couchdb-1"]
@@ -240,7 +233,7 @@ def test_a_real_node_cannot_write_its_ini_file(real_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_real_pods_form_a_cluster_without_a_writable_ini_file(real_sandbox: Make) -> None:
+def test_real_pods_form_a_cluster_without_a_writable_ini_file(real_sandbox):
     """No mount shows this, as with a file of root in the image."""
     sandbox = real_sandbox(3, ini=QUICK_LOGINS)
     with ExitStack() as files:
@@ -253,7 +246,7 @@ def test_real_pods_form_a_cluster_without_a_writable_ini_file(real_sandbox: Make
 
 
 @contextmanager
-def mounting(make: Make, path: str) -> Iterator[Sandbox]:
+def mounting(make, path):
     """Starts three new pods that mount a ConfigMap as this file in CouchDB's etc."""
     sandbox, text = make(0, ini=QUICK_LOGINS), "[couchdb]\nmax_dbs_open = 700\n"
     config_map = {"kind": "ConfigMap", "metadata": {"name": "ini"}, "data": {"own.ini": text}}
@@ -276,7 +269,7 @@ def mounting(make: Make, path: str) -> Iterator[Sandbox]:
 
 
 @pytest.mark.parametrize("path", ["default.d/own.ini", "local.d/local.ini"])
-def test_new_pods_that_mount_an_ini_file(newest_or_real: Make, path: str) -> None:
+def test_new_pods_that_mount_an_ini_file(newest_or_real, path):
     """CouchDB saves settings in its last ini file. The warning's advice leads to the first case."""
     is_last = path.startswith("local.d")
     with mounting(newest_or_real, path) as sandbox:
@@ -293,7 +286,7 @@ def test_new_pods_that_mount_an_ini_file(newest_or_real: Make, path: str) -> Non
 
 
 @contextmanager
-def read_only(path: Path) -> Iterator[None]:
+def read_only(path):
     """Protects a file. Permissions do not stop root, so root makes the file immutable."""
     if os.geteuid() != 0:
         path.chmod(0o400)
@@ -311,7 +304,7 @@ def read_only(path: Path) -> Iterator[None]:
 # --- the UUID ---
 
 
-def test_the_uuid_survives_a_restart_of_the_only_pod(newest_or_real: Make) -> None:
+def test_the_uuid_survives_a_restart_of_the_only_pod(newest_or_real):
     sandbox = form_cluster(newest_or_real(1, ini=QUICK_LOGINS))
     before = uuids(sandbox)
     restart_all(sandbox)
@@ -321,7 +314,7 @@ def test_the_uuid_survives_a_restart_of_the_only_pod(newest_or_real: Make) -> No
 
 
 @pytest.mark.parametrize("is_asked", [False, True], ids=["not generated", "generated"])
-def test_the_uuid_survives_if_pods_start_one_by_one(make_sandbox: Make, is_asked: bool) -> None:
+def test_the_uuid_survives_if_pods_start_one_by_one(make_sandbox, is_asked):
     sandbox = form_cluster(make_sandbox(3))
     before = uuids(sandbox)
     stop_pods(sandbox, *sandbox.pods)
@@ -335,7 +328,7 @@ def test_the_uuid_survives_if_pods_start_one_by_one(make_sandbox: Make, is_asked
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_chosen_uuid_is_left_and_then_kept(make_sandbox: Make, nodes: int) -> None:
+def test_a_chosen_uuid_is_left_and_then_kept(make_sandbox, nodes):
     sandbox = form_cluster(make_sandbox(nodes))
     (former,) = uuids(sandbox)
     restart_all(sandbox)
@@ -348,7 +341,7 @@ def test_a_chosen_uuid_is_left_and_then_kept(make_sandbox: Make, nodes: int) -> 
     assert uuids(sandbox) == {CHOSEN}
 
 
-def test_a_chosen_uuid_on_the_last_running_node(make_sandbox: Make) -> None:
+def test_a_chosen_uuid_on_the_last_running_node(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     put(sandbox, "couchdb-0", UUID, CHOSEN)
     pretend_uptime(sandbox, ["couchdb-0"], 7200)
@@ -358,7 +351,7 @@ def test_a_chosen_uuid_on_the_last_running_node(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_warning_if_run_could_be_too_late(make_sandbox: Make, nodes: int) -> None:
+def test_a_warning_if_run_could_be_too_late(make_sandbox, nodes):
     sandbox = form_cluster(make_sandbox(nodes))
     assert warns(succeed(sandbox), "No UUID seems") is (nodes == 1)
     put(sandbox, "couchdb-0", "/_replicator/nightly", {"source": "a", "target": "b"})
@@ -366,7 +359,7 @@ def test_a_warning_if_run_could_be_too_late(make_sandbox: Make, nodes: int) -> N
         assert warns(ended, "No UUID seems")
 
 
-def test_a_clone_gets_another_uuid(make_sandbox: Make) -> None:
+def test_a_clone_gets_another_uuid(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     original = uuids(sandbox)
     sandbox.rename(namespace="copy")
@@ -380,9 +373,7 @@ def test_a_clone_gets_another_uuid(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize(("version", "is_copied"), [("3.5.2", True), ("3.3.3", False)])
-def test_a_named_source_with_another_kind_of_hash(
-    make_sandbox: Make, version: str, is_copied: bool
-) -> None:
+def test_a_named_source_with_another_kind_of_hash(make_sandbox, version, is_copied):
     """Helm's ``adminHash`` is often of an older kind than the hashes that CouchDB computes."""
     sandbox = make_sandbox(2)
     sandbox.upgrade("couchdb-1", version)
@@ -394,14 +385,14 @@ def test_a_named_source_with_another_kind_of_hash(
     assert ("couchdb-1" in accepting(sandbox, "backup", NEW)) is is_copied
 
 
-def forget_markers(sandbox: Sandbox) -> Sandbox:
+def forget_markers(sandbox):
     """Makes a cluster look as if somebody else had formed it."""
     for pod in sandbox.pods:
         ask(sandbox, pod, f"/_node/_local/_dbs/{VOLUME_MARKER}", "DELETE")
     return sandbox
 
 
-def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox: Make) -> None:
+def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox):
     sandbox = forget_markers(form_cluster(make_sandbox(3)))
     before = uuids(sandbox)
     ask(sandbox, "couchdb-0", "/_replicator", "DELETE")
@@ -410,7 +401,7 @@ def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox: Make) -> N
     assert uuids(sandbox) == before
 
 
-def test_a_named_source_that_changes_the_uuid(make_sandbox: Make) -> None:
+def test_a_named_source_that_changes_the_uuid(make_sandbox):
     """The user wants to copy administrators, and does not know that a restart changed the UUID."""
     sandbox = form_cluster(make_sandbox(3))
     (former,) = uuids(sandbox)
@@ -420,7 +411,7 @@ def test_a_named_source_that_changes_the_uuid(make_sandbox: Make) -> None:
     assert not warns(succeed(sandbox), former)
 
 
-def test_a_named_source_without_a_uuid_gets_it(make_sandbox: Make) -> None:
+def test_a_named_source_without_a_uuid_gets_it(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     before = uuids(sandbox)
     sandbox.restart("couchdb-1")
@@ -428,13 +419,13 @@ def test_a_named_source_without_a_uuid_gets_it(make_sandbox: Make) -> None:
     assert uuids(sandbox) == before
 
 
-def test_replacing_settings_is_a_warning_without_markers(make_sandbox: Make) -> None:
+def test_replacing_settings_is_a_warning_without_markers(make_sandbox):
     sandbox = forget_markers(form_cluster(make_sandbox(3, secret=False)))
     put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
     assert warns(succeed(sandbox), "couchdb-1 had other values")
 
 
-def test_a_new_password_without_a_configured_secret(make_sandbox: Make) -> None:
+def test_a_new_password_without_a_configured_secret(make_sandbox):
     """The first pod starts without a secret, because all other nodes refuse its login."""
     sandbox = form_cluster(make_sandbox(3, secret=False))
     sandbox.rotate(password=NEW)

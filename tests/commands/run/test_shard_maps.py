@@ -9,18 +9,17 @@ import re
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, ask, intercept, put, send_request
 from tests.support.setups.orders import with_local_documents
 from tests.support.setups.refills import clone_databases, count_maps
-from tests.support.setups.sandbox import Sandbox
 
 NEW = "couchdb-3"
 DATABASES = [f"db{number}" for number in range(8)]
 
 
-def with_databases(make: Make, seconds_a_map: float = 1.0) -> Sandbox:
+def with_databases(make, seconds_a_map=1.0):
     sandbox = form_cluster(make(3))
     for database in DATABASES:
         put(sandbox, "couchdb-0", f"/{database}?q=1")
@@ -28,14 +27,12 @@ def with_databases(make: Make, seconds_a_map: float = 1.0) -> Sandbox:
     return sandbox
 
 
-def knows(sandbox: Sandbox, pod: str) -> list[str]:
+def knows(sandbox, pod):
     return [name for name in ask(sandbox, pod, "/_all_dbs") if name in DATABASES]
 
 
 @pytest.mark.parametrize("pod", [NEW, pytest.param(None, marks=pytest.mark.slow)])
-def test_a_new_node_gets_all_maps_although_that_takes_longer_than_the_timeout(
-    make_sandbox: Make, pod: str | None
-) -> None:
+def test_a_new_node_gets_all_maps_although_that_takes_longer_than_the_timeout(make_sandbox, pod):
     sandbox = with_databases(make_sandbox)
     sandbox.scale(4)
     ended = run(sandbox, "--timeout=3s", pod=pod)
@@ -45,7 +42,7 @@ def test_a_new_node_gets_all_maps_although_that_takes_longer_than_the_timeout(
 
 
 @pytest.mark.slow
-def test_maps_that_do_not_arrive(make_sandbox: Make) -> None:
+def test_maps_that_do_not_arrive(make_sandbox):
     sandbox = with_databases(make_sandbox, seconds_a_map=100)
     sandbox.scale(4)
     run(sandbox, "--timeout=1s", pod=NEW)
@@ -83,7 +80,7 @@ def test_maps_are_copied_if_replication_is_stuck(
 
 
 @pytest.mark.slow
-def test_a_returning_node_learns_of_deletions(make_sandbox: Make) -> None:
+def test_a_returning_node_learns_of_deletions(make_sandbox):
     sandbox = with_databases(make_sandbox)
     sandbox.stop("couchdb-2")
     for database in DATABASES[1:]:
@@ -95,11 +92,11 @@ def test_a_returning_node_learns_of_deletions(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_missing_maps_stay_missing_if_the_other_nodes_stop_to_answer(make_sandbox: Make) -> None:
+def test_missing_maps_stay_missing_if_the_other_nodes_stop_to_answer(make_sandbox):
     sandbox = with_databases(make_sandbox)
     sandbox.scale(4)
 
-    def fail_peers(pod: str, _request: Request) -> Response | None:
+    def fail_peers(pod, _request):
         is_late = len(sandbox.node(NEW).dbs.docs) > 4
         return Response(500, {"error": "busy"}) if is_late and pod in sandbox.pods[:3] else None
 
@@ -109,12 +106,12 @@ def test_missing_maps_stay_missing_if_the_other_nodes_stop_to_answer(make_sandbo
 
 
 @pytest.mark.slow
-def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox: Make) -> None:
+def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox):
     """The new node lacks the latest database at each moment."""
     sandbox, numbers = with_databases(make_sandbox, 0.1), itertools.count()
     sandbox.scale(4)
 
-    def churn(pod: str, request: Request) -> None:
+    def churn(pod, request):
         if pod == NEW and request.path.endswith(("/_all_dbs", "/_dbs/_all_docs")):
             number = next(numbers)
             sandbox.ask("couchdb-0", "PUT", f"/temporary{number}?q=1")
@@ -127,13 +124,13 @@ def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox: Make) -> N
 
 
 @pytest.mark.slow
-def test_the_only_other_member_is_in_another_statefulset(make_sandbox: Make) -> None:
+def test_the_only_other_member_is_in_another_statefulset(make_sandbox):
     sandbox = with_databases(make_sandbox)
     other = make_sandbox(1, statefulset="zone-b", beside=sandbox)
     put(other, "zone-b-0", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}", {})
     sandbox.network.skip(2.5)
 
-    def fail_relayed_reads(_pod: str, request: Request) -> Response | None:
+    def fail_relayed_reads(_pod, request):
         is_relayed = re.match("/_node/couchdb@.*/_dbs/_all_docs", request.path)
         return Response(500, {"error": "busy"}) if is_relayed else None
 
@@ -144,13 +141,13 @@ def test_the_only_other_member_is_in_another_statefulset(make_sandbox: Make) -> 
     assert knows(other, "zone-b-0") == DATABASES
 
 
-def test_equal_maps_need_no_request(make_sandbox: Make) -> None:
+def test_equal_maps_need_no_request(make_sandbox):
     ended = run(with_databases(make_sandbox))
     assert not [request for request in ended.requests if request.path.endswith("/_dbs/_revs_diff")]
 
 
 @pytest.mark.slow
-def test_a_new_real_node_beside_many_databases(real_sandbox: Make) -> None:
+def test_a_new_real_node_beside_many_databases(real_sandbox):
     sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
     names = clone_databases(sandbox, 2000, ranges=1, documents=1)
     sandbox.scale(4)
@@ -162,7 +159,7 @@ def test_a_new_real_node_beside_many_databases(real_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pod", ["couchdb-3", None])
-def test_an_empty_node_gets_stalled_shard_maps(make_sandbox: Make, pod: str | None) -> None:
+def test_an_empty_node_gets_stalled_shard_maps(make_sandbox, pod):
     sandbox = with_local_documents(make_sandbox)
     sandbox.slow_down_maps(1e6)
     sandbox.scale(4)

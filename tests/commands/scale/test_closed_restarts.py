@@ -8,38 +8,35 @@ import math
 
 import pytest
 
-from couchdiscover_sandbox.http import Answer, Request
-from couchdiscover_sandbox.testbed import Proceed
 from tests.support.checks.guard import Guard
 from tests.support.histories.scaling.generator import SCALING
 from tests.support.running.runs import run
 from tests.support.running.scheduler import KILLED, Load, Scheduler
-from tests.support.setups.nodes import Make, ask
+from tests.support.setups.nodes import ask
 from tests.support.setups.orders import FIRST, NEW, with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 
 DRAIN = ("drain", "--replicas=3")
 
 
-def four_chart_pods(make: Make) -> Sandbox:
+def four_chart_pods(make):
     sandbox = with_settled_orders(make, 4)
     for pod in sandbox.pods:
         sandbox.node(pod).start_closed()
     return sandbox
 
 
-def ids(sandbox: Sandbox) -> set[str]:
+def ids(sandbox):
     return {row["id"] for row in ask(sandbox, FIRST, "/orders/_all_docs")["rows"]}
 
 
-def assert_drained(sandbox: Sandbox, documents: set[str]) -> None:
+def assert_drained(sandbox, documents):
     assert sandbox.node(NEW).name not in ask(sandbox, FIRST, "/_node/_local/_dbs/orders")["by_node"]
     assert ids(sandbox) == documents
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("writes", [math.inf, 1, 2, 3, 4])
-def test_reopen_runs_beside_the_drain_and_may_be_killed(make_sandbox: Make, writes: float) -> None:
+def test_reopen_runs_beside_the_drain_and_may_be_killed(make_sandbox, writes):
     sandbox = four_chart_pods(make_sandbox)
     node, documents, guard = sandbox.node(NEW), ids(sandbox), Guard(sandbox)
     first_start = node.started_at
@@ -58,7 +55,7 @@ def test_reopen_runs_beside_the_drain_and_may_be_killed(make_sandbox: Make, writ
 
 
 @pytest.mark.slow
-def test_a_drain_loses_nothing_if_reopen_is_late(make_sandbox: Make) -> None:
+def test_a_drain_loses_nothing_if_reopen_is_late(make_sandbox):
     sandbox = four_chart_pods(make_sandbox)
     documents, guard = ids(sandbox), Guard(sandbox)
     run(sandbox, *DRAIN, "--timeout=60s")
@@ -74,12 +71,12 @@ def test_a_drain_loses_nothing_if_reopen_is_late(make_sandbox: Make) -> None:
 @pytest.mark.slow
 @pytest.mark.in_ci
 @pytest.mark.parametrize("then", ["settle 3", "settle 4"], ids=["repeated", "taken back"])
-def test_a_scale_down_that_is_killed_at_the_restart_leaves_no_node_closed(then: str) -> None:
+def test_a_scale_down_that_is_killed_at_the_restart_leaves_no_node_closed(then):
     with SCALING.after("replicas=4 writes=1:") as actions:
         cluster, play_on = actions.cluster, actions.cluster.intercept
         assert play_on
 
-        def kill_after_restart(pod: str, request: Request, proceed: Proceed) -> Answer:
+        def kill_after_restart(pod, request, proceed):
             answer = play_on(pod, request, proceed)
             if request.path.endswith("/_restart"):
                 cluster.intercept = play_on
@@ -95,5 +92,5 @@ def test_a_scale_down_that_is_killed_at_the_restart_leaves_no_node_closed(then: 
 
 
 @pytest.mark.slow
-def test_a_remaining_node_restarts_closed_during_a_scale_down() -> None:
+def test_a_remaining_node_restarts_closed_during_a_scale_down():
     SCALING.play("replicas=4 writes=1: at 40 restart 1; upgrade 3; settle 3")

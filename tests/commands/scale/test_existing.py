@@ -10,12 +10,10 @@ import pytest
 from tests.support.checks.advice import assert_readable
 from tests.support.pages.markdown import code
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import make_cluster
 
 
-def of_helm(make: Make, nodes: int) -> Sandbox:
+def of_helm(make, nodes):
     sandbox = make_cluster(make, nodes)
     sandbox.edit_statefulset("metadata", annotations={"meta.helm.sh/release-name": "db"})
     return sandbox
@@ -23,7 +21,7 @@ def of_helm(make: Make, nodes: int) -> Sandbox:
 
 @pytest.mark.parametrize("name", ["", "wrong"], ids=["no name", "wrong name"])
 @pytest.mark.parametrize("sees_all", [True, False], ids=["all namespaces", "one namespace"])
-def test_check_lists_what_it_may_see(make_sandbox: Make, name: str, sees_all: bool) -> None:
+def test_check_lists_what_it_may_see(make_sandbox, name, sees_all):
     sandbox = make_cluster(make_sandbox, 1)
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
     sandbox.api.put(statefulset | {"metadata": {"namespace": "a", "name": "shop"}})
@@ -43,9 +41,7 @@ def test_check_lists_what_it_may_see(make_sandbox: Make, name: str, sees_all: bo
 @pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(3, 5), (5, 3)])
 @pytest.mark.parametrize("option", ["--dry-run", "--dry-run --force-replicas", ""])
-def test_the_last_line_gives_the_commands(
-    make_sandbox: Make, old: int, new: int, option: str
-) -> None:
+def test_the_last_line_gives_the_commands(make_sandbox, old, new, option):
     sandbox = of_helm(make_sandbox, old)
     ended = run(sandbox, "scale", f"--replicas={new}", *option.split())
     ended.expect(3 if option else 2, written=set())
@@ -61,7 +57,7 @@ def test_the_last_line_gives_the_commands(
 
 @pytest.mark.parametrize("option", ["--dry-run", "--phase=before"])
 @pytest.mark.parametrize("has_backups", [False, True], ids=["no PVC", "a PVC for backups"])
-def test_without_volumes_the_size_stays(make_sandbox: Make, option: str, has_backups: bool) -> None:
+def test_without_volumes_the_size_stays(make_sandbox, option, has_backups):
     sandbox = of_helm(make_sandbox, 4)
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
     pod = statefulset["spec"]["template"]["spec"]

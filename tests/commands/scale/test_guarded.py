@@ -4,14 +4,13 @@ The tests' guard, which watches for harmful requests, also judges each change of
 replicas may change only if that is safe, and the next run must complete a safe change.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Wire
-from couchdiscover_sandbox.testbed import Proceed
-from tests.support.checks.guard import DRAWS, Answer, Guard, Hook, random_for
+from couchdiscover_sandbox.http import Wire
+from tests.support.checks.guard import DRAWS, Guard, random_for
 from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, put, stop_pods
@@ -32,48 +31,48 @@ TRIES = 3 * DRAWS
 DONE, TIMED_OUT, UNSAFE = 0, 4, 6
 
 
-def three(make: Make) -> Sandbox:
+def three(make):
     return with_data(make, 3)
 
 
-def four(make: Make) -> Sandbox:
+def four(make):
     return with_data(make, 4)
 
 
-def late_write(make: Make) -> Sandbox:
+def late_write(make):
     sandbox = four(make)
     assert run(sandbox, "drain", "--replicas=3").code == 0
     add_late_writes(sandbox, "couchdb-3", 1)
     return sandbox
 
 
-def not_joined(make: Make) -> Sandbox:
+def not_joined(make):
     sandbox = three(make)
     sandbox.scale(4)
     put_claim(sandbox, "couchdb-3")
     return sandbox
 
 
-def empty_member_and_pending_pod(make: Make) -> Sandbox:
+def empty_member_and_pending_pod(make):
     sandbox = form_cluster(not_joined(make))
     add_pending_pods(sandbox, 5)
     return sandbox
 
 
-def own_database(make: Make) -> Sandbox:
+def own_database(make):
     sandbox = not_joined(make)
     put(sandbox, "couchdb-3", "/own")
     put(sandbox, "couchdb-3", "/own/only-here", {})
     return sandbox
 
 
-def own_database_and_down(make: Make) -> Sandbox:
+def own_database_and_down(make):
     sandbox = own_database(make)
     stop_pods(sandbox, "couchdb-3")
     return sandbox
 
 
-def old_claim(make: Make) -> Sandbox:
+def old_claim(make):
     sandbox = form_cluster(not_joined(make))
     assert run(sandbox, "scale", "--replicas=3").code == 0
     return sandbox
@@ -104,11 +103,11 @@ Way = Callable[[Guard, int, str], Result]
 """Changes the replicas with a timeout, and returns the result of the last command."""
 
 
-def by_command(guard: Guard, replicas: int, timeout: str) -> Result:
+def by_command(guard, replicas, timeout):
     return run(guard.sandbox, "scale", f"--replicas={replicas}", f"--timeout={timeout}")
 
 
-def by_hooks(guard: Guard, replicas: int, timeout: str) -> Result:
+def by_hooks(guard, replicas, timeout):
     sandbox, words = guard.sandbox, ("scale", f"--timeout={timeout}")
     before = run(sandbox, *words, "--phase=before", f"--replicas={replicas}")
     if before.code != DONE:
@@ -122,11 +121,11 @@ class Losses:
     """A hook that counts requests, and loses the answers with these numbers. The first of these
     requests has its effect if its number is odd."""
 
-    def __init__(self, numbers: range = range(0)) -> None:
+    def __init__(self, numbers=range(0)):
         self.numbers = numbers
         self.count = 0
 
-    def __call__(self, _pod: str, _request: Request, proceed: Proceed) -> Answer:
+    def __call__(self, _pod, _request, proceed):
         self.count += 1
         if self.count not in self.numbers:
             return proceed()
@@ -135,11 +134,11 @@ class Losses:
         return Wire(reset=True)
 
 
-def guarded(case: Case, make: Make, hook: Hook) -> Guard:
+def guarded(case, make, hook):
     return Guard(case.prepare(make), hook)
 
 
-def moments(case: Case, way: Way, make: Make, kind: str) -> Iterator[int]:
+def moments(case, way, make, kind):
     """Yields the numbers of some requests, one from each part of an undisturbed change."""
     counter = Losses()
     guard = guarded(case, make, counter)
@@ -150,7 +149,7 @@ def moments(case: Case, way: Way, make: Make, kind: str) -> Iterator[int]:
     return (chance.randrange(first, first + part) for first in range(1, counter.count, part))
 
 
-def assert_result(case: Case, guard: Guard, ended: Result, moment: int) -> None:
+def assert_result(case, guard, ended, moment):
     assert guard.harmful == [], moment
     ended.expect(case.code)
     assert (guard.sandbox.replicas == case.replicas) == (case.code == DONE), moment
@@ -165,7 +164,7 @@ each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.prepare
 
 @each_way
 @each_case
-def test_one_answer_is_lost(make_sandbox: Make, case: Case, way: Way) -> None:
+def test_one_answer_is_lost(make_sandbox, case, way):
     for moment in moments(case, way, make_sandbox, "lost"):
         guard = guarded(case, make_sandbox, Losses(range(moment, moment + 1)))
         assert_result(case, guard, way(guard, case.replicas, "30s"), moment)
@@ -173,7 +172,7 @@ def test_one_answer_is_lost(make_sandbox: Make, case: Case, way: Way) -> None:
 
 @each_way
 @each_case
-def test_a_killed_run_is_repeated(make_sandbox: Make, case: Case, way: Way) -> None:
+def test_a_killed_run_is_repeated(make_sandbox, case, way):
     """For the servers, a kill is the same as losing all further requests."""
     for moment in moments(case, way, make_sandbox, "killed"):
         guard = guarded(case, make_sandbox, Losses(range(moment, 10**9)))
@@ -191,9 +190,7 @@ def test_a_killed_run_is_repeated(make_sandbox: Make, case: Case, way: Way) -> N
         (old_claim, 4, "old volume"),
     ],
 )
-def test_the_guard_notices_a_harmful_change(
-    make_sandbox: Make, prepare: Callable[[Make], Sandbox], replicas: int, harm: str
-) -> None:
+def test_the_guard_notices_a_harmful_change(make_sandbox, prepare, replicas, harm):
     guard = Guard(prepare(make_sandbox))
     guard.check_replicas(replicas)
     assert harm in str(guard.harmful)

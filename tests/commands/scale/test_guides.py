@@ -6,7 +6,6 @@ one from happening. kubectl is a stand-in (``tests/support/pages/pasting.py``).
 
 import json
 import secrets
-from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -14,10 +13,9 @@ import pytest
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.old_files import OldFile
-from tests.support.pages.pasting import PastedWithRuns, paste
+from tests.support.pages.pasting import paste
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, assert_ready, put, send_request, stop_pods
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, assert_ready, put, send_request, stop_pods
 from tests.support.setups.scaling import put_claim
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
@@ -41,14 +39,14 @@ FEWER = "couchdiscover scale --statefulset couchdb --replicas 2"
 RENUMBER = "couchdiscover scale --statefulset couchdb --replicas 4 --no-rebalance"
 
 
-def follow(sandbox: Sandbox, start: str, *, code: int = 0) -> PastedWithRuns:
+def follow(sandbox, start, *, code=0):
     pasted = paste(sandbox, block_of(ROOT / GUIDE, start))
     pasted.runs[-1].expect(code)
     assert bool(pasted.code) == bool(code)
     return pasted
 
 
-def assert_stops(sandbox: Sandbox, start: str) -> None:
+def assert_stops(sandbox, start):
     """Asserts that a block fails at its first couchdiscover, whose option we make invalid."""
     block = block_of(ROOT / GUIDE, start)
     pasted = paste(sandbox, block.replace("--statefulset couchdb", "--statefulset=A_b", 1))
@@ -56,7 +54,7 @@ def assert_stops(sandbox: Sandbox, start: str) -> None:
     assert pasted.code != 0
 
 
-def with_large_orders(make: Make, nodes: int) -> Sandbox:
+def with_large_orders(make, nodes):
     sandbox = form_cluster(make(nodes))
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
@@ -66,13 +64,13 @@ def with_large_orders(make: Make, nodes: int) -> Sandbox:
     return sandbox
 
 
-def assert_has_orders(sandbox: Sandbox) -> None:
+def assert_has_orders(sandbox):
     assert_ready(sandbox)
     for pod in sandbox.pods:
         assert len(ask(sandbox, pod, "/orders/_all_docs")["rows"]) == DOCUMENTS
 
 
-def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
+def files_on(sandbox, pod, database):
     return [path for path in ask(sandbox, pod, "/_node/_local/_all_dbs") if f"/{database}." in path]
 
 
@@ -80,13 +78,13 @@ def files_on(sandbox: Sandbox, pod: str, database: str) -> list[str]:
 @pytest.mark.runs(GUIDE, UP, "couchdiscover rebalance")
 @pytest.mark.runs(GUIDE, DOWN, VERIFY)
 @pytest.mark.usefixtures("each_shell")
-def test_up_then_free_the_space_then_down(newest_or_real: Make) -> None:
+def test_up_then_free_the_space_then_down(newest_or_real):
     sandbox = with_large_orders(newest_or_real, 3)
     run(sandbox, "scale", "--replicas=4", "--dry-run").expect(3)
     follow(sandbox, UP)
     put_claim(sandbox, "couchdb-3")
 
-    def count_files() -> int:
+    def count_files():
         return sum(len(files_on(sandbox, pod, "orders")) for pod in sandbox.pods)
 
     for pod in sandbox.pods[:3]:
@@ -105,7 +103,7 @@ def test_up_then_free_the_space_then_down(newest_or_real: Make) -> None:
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, UNREAD)
 @pytest.mark.usefixtures("each_shell")
-def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
+def test_a_pod_is_removed_unread(newest_or_real):
     sandbox = with_large_orders(newest_or_real, 4)
     put(sandbox, FIRST, "/single?n=1&q=4")
     stop_pods(sandbox, "couchdb-3")
@@ -122,7 +120,7 @@ def test_a_pod_is_removed_unread(newest_or_real: Make) -> None:
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, FEWER)
 @pytest.mark.usefixtures("each_shell")
-def test_fewer_nodes_than_copies(newest_or_real: Make) -> None:
+def test_fewer_nodes_than_copies(newest_or_real):
     sandbox = with_large_orders(newest_or_real, 3)
     follow(sandbox, FEWER, code=6)
     assert sandbox.replicas == 3
@@ -135,7 +133,7 @@ def test_fewer_nodes_than_copies(newest_or_real: Make) -> None:
 @pytest.mark.moves
 @pytest.mark.runs(GUIDE, RENUMBER)
 @pytest.mark.usefixtures("each_shell")
-def test_number_pods_from_1(newest_or_real: Make) -> None:
+def test_number_pods_from_1(newest_or_real):
     sandbox = with_large_orders(newest_or_real, 3)
     assert_stops(sandbox, RENUMBER)
     assert FIRST in sandbox.pods
@@ -145,7 +143,7 @@ def test_number_pods_from_1(newest_or_real: Make) -> None:
 
 
 @pytest.mark.runs(GUIDE, SPLIT)
-def test_ranges_are_split(real_sandbox: Make) -> None:
+def test_ranges_are_split(real_sandbox):
     sandbox = with_large_orders(real_sandbox, 2)
     assert_stops(sandbox, SPLIT)
     assert ask(sandbox, FIRST, "/_reshard")["total"] == 0
@@ -157,16 +155,16 @@ def test_ranges_are_split(real_sandbox: Make) -> None:
 
 
 @pytest.mark.runs(SHARD_FILES, "admin=", "file=", "user=", "listed()", READ, CREATE_COPY)
-def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make) -> None:
+def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox):
     """The file is on another pod than the one that receives the requests."""
     sandbox = form_cluster(real_sandbox(2))
     shop, odd_id = quote("shop/eu", safe=""), quote("a b/ü&?", safe="")
     shard_map_path = f"/_node/_local/_dbs/{shop}"
 
-    def send(path: str, method: str = "GET", body: object = None) -> Any:
+    def send(path, method="GET", body=None):
         return ask(sandbox, SECOND, f"/{shop}/{path}", method, body)
 
-    def create_shop() -> dict[str, str]:
+    def create_shop():
         put(sandbox, SECOND, f"/{shop}?q=1")
         return {name: send(name, "PUT", {"state": 1})["rev"] for name in ("edited", "deleted")}
 
@@ -179,7 +177,7 @@ def test_the_file_of_a_losing_shard_map_is_saved_and_deleted(real_sandbox: Make)
     (path,) = files_on(sandbox, SECOND, "shop/eu")
     steps = OldFile(sandbox, SECOND, path, "shop/eu")
 
-    def last_line_after(*commands: str) -> str:
+    def last_line_after(*commands):
         out = paste(sandbox, "\n".join([steps.begin, *commands, steps.delete])).out
         is_kept = path in files_on(sandbox, SECOND, "shop/eu")
         assert is_kept == ("Nothing was deleted" in out)

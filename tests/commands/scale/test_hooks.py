@@ -7,11 +7,10 @@ would repair the cluster, and against one that lets Helm remove a pod that still
 import pytest
 
 from couchdiscover.commands.scale.plan import SAFE_PROBE, is_rollback
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, intercept
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import intercept
 from tests.support.setups.scaling import assert_data_on, put_claim, with_data
 from tests.support.setups.storage import Storage
 
@@ -19,7 +18,7 @@ BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
 
 
 @pytest.mark.slow
-def test_both_hooks_around_each_change(make_sandbox: Make) -> None:
+def test_both_hooks_around_each_change(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     sandbox.api.forbid("patch", "*")
     for size in (5, 3):
@@ -32,7 +31,7 @@ def test_both_hooks_around_each_change(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("replicas", [3, 4])
-def test_an_upgrade_may_repair_nodes_that_are_down(make_sandbox: Make, replicas: int) -> None:
+def test_an_upgrade_may_repair_nodes_that_are_down(make_sandbox, replicas):
     sandbox = make_sandbox(3, running=False)
     words = (*BEFORE, f"--replicas={replicas}", "--couchdb-version=3.5.2.1")
     assert run(sandbox, *words).last_line.endswith("keeps all of its pods.")
@@ -44,19 +43,19 @@ def test_an_upgrade_may_repair_nodes_that_are_down(make_sandbox: Make, replicas:
     assert run(sandbox, *BEFORE, "--replicas=1").code == 0
 
 
-def test_a_statefulset_that_cannot_be_read_is_not_missing(make_sandbox: Make) -> None:
+def test_a_statefulset_that_cannot_be_read_is_not_missing(make_sandbox):
     sandbox = make_sandbox(3)
     sandbox.api.forbid("get", "statefulsets")
     assert run(sandbox, *BEFORE, "--replicas=1").code == 5
 
 
-def test_only_the_first_hook_refuses_zero_replicas(make_sandbox: Make) -> None:
+def test_only_the_first_hook_refuses_zero_replicas(make_sandbox):
     """The upgrade that sets 0 replicas could also set ``whenScaled: Delete``."""
     assert run(make_sandbox(3), *BEFORE, "--replicas=0").code == 6
     assert run(make_sandbox(0), *AFTER).code == 0
 
 
-def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox: Make) -> None:
+def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox):
     sandbox = make_sandbox(4)
     sandbox.api.remove("StatefulSet", "default", "couchdb")
     for pod in sandbox.pods:
@@ -65,7 +64,7 @@ def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox: Make) -> 
 
 
 @pytest.mark.slow
-def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
+def test_only_the_first_hook_cancels_a_drain(make_sandbox):
     """The second hook of an earlier upgrade can run after the first hook of the next one."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(5)
@@ -82,7 +81,7 @@ def test_only_the_first_hook_cancels_a_drain(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -> None:
+def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(4)
     assert run(form_cluster(sandbox), *BEFORE, "--replicas=3").code == 0
@@ -93,7 +92,7 @@ def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox: Make) -
 
 
 @pytest.mark.slow
-def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> None:
+def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(4)
     form_cluster(sandbox)
@@ -105,7 +104,7 @@ def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox: Make) -> No
     assert "couchdb-3 to be deleted" in ended.last_line
 
 
-def test_a_single_node_gets_no_more_pods(make_sandbox: Make) -> None:
+def test_a_single_node_gets_no_more_pods(make_sandbox):
     """The new pods would wait for the first node to lose its ``single_node`` setting.
 
     But Kubernetes updates the first pod only after the new pods are Ready.
@@ -123,7 +122,7 @@ def test_a_single_node_gets_no_more_pods(make_sandbox: Make) -> None:
 # --- old PVCs ---
 
 
-def scaled_down(make: Make) -> Sandbox:
+def scaled_down(make):
     """couchdb-3 was removed as it should be. Its PVC is still there."""
     sandbox = form_cluster(make(3))
     sandbox.scale(4)
@@ -134,7 +133,7 @@ def scaled_down(make: Make) -> Sandbox:
     return sandbox
 
 
-def test_a_scale_up_onto_an_old_pvc(make_sandbox: Make) -> None:
+def test_a_scale_up_onto_an_old_pvc(make_sandbox):
     sandbox = scaled_down(make_sandbox)
     refused = run(sandbox, *BEFORE, "--replicas=5")
     refused.expect(6, "old volumes: data-couchdb-3.")
@@ -144,7 +143,7 @@ def test_a_scale_up_onto_an_old_pvc(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_pvcs_that_may_return(make_sandbox: Make) -> None:
+def test_pvcs_that_may_return(make_sandbox):
     sandbox = scaled_down(make_sandbox)
     sandbox.edit_statefulset("metadata", annotations={SAFE_PROBE: "true"})
     assert run(sandbox, *BEFORE, "--replicas=4").code == 0
@@ -173,9 +172,7 @@ def test_pvcs_that_may_return(make_sandbox: Make) -> None:
         ({"labels": {"release": "other"}}, "", 2),
     ],
 )
-def test_couchdb_runs_under_another_name(
-    make_sandbox: Make, metadata: dict[str, object], release: str, code: int
-) -> None:
+def test_couchdb_runs_under_another_name(make_sandbox, metadata, release, code):
     sandbox = make_sandbox(4, running=False)
     sandbox.edit_statefulset("metadata", **metadata)
     words = (*BEFORE, "--replicas=3", "--statefulset=db-couchdb")
@@ -186,7 +183,7 @@ def test_couchdb_runs_under_another_name(
     assert run(sandbox, *words, COUCHDISCOVER_RELEASE=release).code == 5
 
 
-def test_a_first_installation_beside_a_longer_name(make_sandbox: Make) -> None:
+def test_a_first_installation_beside_a_longer_name(make_sandbox):
     sandbox = make_sandbox(4, statefulset="my-db-couchdb", running=False)
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
@@ -194,7 +191,7 @@ def test_a_first_installation_beside_a_longer_name(make_sandbox: Make) -> None:
     assert run(sandbox, *words, COUCHDISCOVER_RELEASE="db").code == 0
 
 
-def test_the_name_is_that_of_another_release(make_sandbox: Make) -> None:
+def test_the_name_is_that_of_another_release(make_sandbox):
     sandbox = make_sandbox(4, running=False)
     own = sandbox.api.get("StatefulSet", "default", "couchdb")
     sandbox.api.put({**own, "metadata": {"name": "shop", "labels": {"release": "db"}}})
@@ -218,7 +215,7 @@ def test_the_name_is_that_of_another_release(make_sandbox: Make) -> None:
         ("notes:v2.0.0", "v2.1.0", False),
     ],
 )
-def test_which_tags_are_a_rollback(image: str, version: str, expected: bool) -> None:
+def test_which_tags_are_a_rollback(image, version, expected):
     assert is_rollback(image, version) is expected
 
 
@@ -229,7 +226,7 @@ NEW_TAGS += ["3.5.1@sha256:0f", "3.4.3-debian-12-r7", "v3.5.1"]
 
 
 @pytest.mark.parametrize("name", ["couchdb", "apache/couchdb", "registry:5000/bitnami/couchdb"])
-def test_the_tags_of_real_images(name: str) -> None:
+def test_the_tags_of_real_images(name):
     tags = [*OLD_TAGS, *NEW_TAGS]
     found = {(old, new) for old in tags for new in tags if is_rollback(f"{name}:{old}", new)}
     assert found == {(present, coming) for present in NEW_TAGS for coming in OLD_TAGS}
@@ -237,7 +234,7 @@ def test_the_tags_of_real_images(name: str) -> None:
         assert [tag for tag in tags if is_rollback(image, tag)] == OLD_TAGS
 
 
-def test_a_rollback_that_would_hide_documents(make_sandbox: Make) -> None:
+def test_a_rollback_that_would_hide_documents(make_sandbox):
     rollback = (*BEFORE, "--replicas=2", "--couchdb-version=3.3.3")
     refused = run(make_sandbox(2), *rollback)
     refused.expect(6, reason="release_rolled_back", written=set())
@@ -250,7 +247,7 @@ def test_a_rollback_that_would_hide_documents(make_sandbox: Make) -> None:
     assert "Cannot tell" in unknown.last_line
 
 
-def test_a_new_statefulset_must_include_the_last_pod_with_a_volume(make_sandbox: Make) -> None:
+def test_a_new_statefulset_must_include_the_last_pod_with_a_volume(make_sandbox):
     sandbox = make_sandbox(5)
     sandbox.api.remove("StatefulSet", "default", "couchdb")
     for pod in sandbox.pods:
@@ -263,7 +260,7 @@ def test_a_new_statefulset_must_include_the_last_pod_with_a_volume(make_sandbox:
 
 
 @pytest.mark.parametrize(("name", "code"), [("typo", 3), ("couchdb", 4)])
-def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox: Make, name: str, code: int) -> None:
+def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox, name, code):
     sandbox = make_sandbox(3)
     if code == 4:
         intercept(sandbox, lambda pod, _: Response(503, {}) if pod == API else None)
@@ -273,20 +270,20 @@ def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox: Make, name: str, c
     assert sandbox.network.now() - started < 40  # simulated time
 
 
-def test_the_tag_of_an_application_hides_no_rollback() -> None:
+def test_the_tag_of_an_application_hides_no_rollback():
     assert is_rollback("notes:2.1.0", "3.3.3")
     assert is_rollback("notes:3.3.0", "3.3.3", stated="3.5.2")
     assert not is_rollback("notes:9", "3.3.3", stated="3.3.1")
 
 
-def test_an_upgrade_while_a_pod_is_down_gets_a_warning(make_sandbox: Make) -> None:
+def test_an_upgrade_while_a_pod_is_down_gets_a_warning(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-0")
     ended = run(sandbox, "scale", "--phase=before", "--replicas=3").expect(0)
     assert "a rollout would stop another one: couchdb-0" in str(ended.json["warnings"])
 
 
-def edit_statefulset(sandbox: Sandbox, part: str, key: str, value: object) -> None:
+def edit_statefulset(sandbox, part, key, value):
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
     assert statefulset
     statefulset[part][key] = value
@@ -306,8 +303,8 @@ def edit_statefulset(sandbox: Sandbox, part: str, key: str, value: object) -> No
     ],
 )
 def test_a_rollout_is_refused_if_it_would_stop_a_pod_while_another_is_down(
-    make_sandbox: Make, down: list[int], template: str, strategy: str, code: int
-) -> None:
+    make_sandbox, down, template, strategy, code
+):
     sandbox = form_cluster(make_sandbox(3))
     for ordinal in down:
         sandbox.stop(f"couchdb-{ordinal}")
@@ -317,13 +314,13 @@ def test_a_rollout_is_refused_if_it_would_stop_a_pod_while_another_is_down(
     run(sandbox, *BEFORE, "--replicas=3", COUCHDISCOVER_POD_TEMPLATE=template).expect(code)
 
 
-def test_a_rollout_waits_for_a_pod_that_comes_back(make_sandbox: Make) -> None:
+def test_a_rollout_waits_for_a_pod_that_comes_back(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     edit_statefulset(sandbox, "spec", "podManagementPolicy", "Parallel")
     sandbox.stop("couchdb-0")
     back_at = sandbox.network.now() + 30
 
-    def start_later(_pod: str, _request: object) -> None:
+    def start_later(_pod, _request):
         if sandbox.network.now() > back_at and not sandbox.node("couchdb-0").running:
             sandbox.start("couchdb-0")
 
@@ -335,9 +332,7 @@ def test_a_rollout_waits_for_a_pod_that_comes_back(make_sandbox: Make) -> None:
 @pytest.mark.parametrize(
     ("words", "code"), [((*BEFORE, "--replicas=3"), 6), (("run",), 3), (("check",), 3)]
 )
-def test_no_command_passes_while_a_pvc_is_being_deleted(
-    make_sandbox: Make, words: tuple[str, ...], code: int
-) -> None:
+def test_no_command_passes_while_a_pvc_is_being_deleted(make_sandbox, words, code):
     sandbox = form_cluster(make_sandbox(3))
     Storage(sandbox)
     pvc = sandbox.api.get("PersistentVolumeClaim", "default", "data-couchdb-1")
@@ -347,7 +342,7 @@ def test_no_command_passes_while_a_pvc_is_being_deleted(
     run(sandbox, *words).expect(code, "#rescue-deleted-pvcs", reason="pvc_deleted")
 
 
-def test_a_member_that_has_just_been_removed_is_no_problem(make_sandbox: Make) -> None:
+def test_a_member_that_has_just_been_removed_is_no_problem(make_sandbox):
     """A removal can reach a node between our reading of its members and that of their documents.
 
     The member then looks as if it had never been drained. This failed a hook on a real cluster.
@@ -360,7 +355,7 @@ def test_a_member_that_has_just_been_removed_is_no_problem(make_sandbox: Make) -
     sandbox.network.skip(60)
     outdated, removed_at = sandbox.ask("couchdb-1", "GET", "/_membership"), list[float]()
 
-    def lag(pod: str, request: Request) -> Response | None:
+    def lag(pod, request):
         if request.method == "DELETE" and "/_nodes/" in request.path:
             removed_at.append(sandbox.network.now())
         is_recent = removed_at and sandbox.network.now() - removed_at[0] < 3

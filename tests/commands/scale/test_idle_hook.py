@@ -10,8 +10,7 @@ from tests.support.checks.guard import run_and_kill
 from tests.support.running.many_databases import add_databases
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.move_trouble import dies_when_copies_are_named
-from tests.support.setups.nodes import Make, ask, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, put
 from tests.support.setups.scaling import add_data, assert_data_on, fail_a_split, with_data
 from tests.support.setups.situations import configure, pass_time
 
@@ -20,9 +19,7 @@ AFTER = ("scale", "--phase=after")
 
 @pytest.mark.parametrize("databases", [0, pytest.param(60, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("nodes", "more"), [(3, 10), (5, 16)])
-def test_it_needs_hardly_more_requests_than_run(
-    make_sandbox: Make, databases: int, nodes: int, more: int
-) -> None:
+def test_it_needs_hardly_more_requests_than_run(make_sandbox, databases, nodes, more):
     """Only the shard splits are added, and of each node the features, the drain status and the
     share record."""
     sandbox = make_sandbox(nodes)
@@ -36,13 +33,13 @@ def test_it_needs_hardly_more_requests_than_run(
     assert hook.json.keys() == plain.json.keys()
 
 
-def test_a_rebalance_without_a_change_is_not_verified_again(make_sandbox: Make) -> None:
+def test_a_rebalance_without_a_change_is_not_verified_again(make_sandbox):
     ended = run(with_data(make_sandbox, 4), *AFTER).expect(0, "is balanced", steps=[])
     assert ended.err.count("Joining and verifying") == 1
     assert "4 nodes" in ended.json["verified"]
 
 
-def test_it_keeps_the_warnings_of_a_rebalance(make_sandbox: Make) -> None:
+def test_it_keeps_the_warnings_of_a_rebalance(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
     configure(sandbox, ["couchdb-2"], "chttpd/require_valid_user", "true")
@@ -52,7 +49,7 @@ def test_it_keeps_the_warnings_of_a_rebalance(make_sandbox: Make) -> None:
         assert words in warnings
 
 
-def test_a_warning_that_no_rebalance_has_ended_is_given(make_sandbox: Make) -> None:
+def test_a_warning_that_no_rebalance_has_ended_is_given(make_sandbox):
     """A database that is being split does not move, so it gets no more copies."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale(4)
@@ -62,7 +59,7 @@ def test_a_warning_that_no_rebalance_has_ended_is_given(make_sandbox: Make) -> N
 
 
 @pytest.mark.slow
-def test_it_finishes_a_scale_up_whose_hook_has_failed(make_sandbox: Make) -> None:
+def test_it_finishes_a_scale_up_whose_hook_has_failed(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     sandbox.scale(4, running=False)
     run(sandbox, *AFTER, "--timeout=3s").expect(4)
@@ -72,7 +69,7 @@ def test_it_finishes_a_scale_up_whose_hook_has_failed(make_sandbox: Make) -> Non
 
 
 @pytest.mark.slow
-def test_it_finishes_a_killed_move_after_which_each_node_has_each_range(make_sandbox: Make) -> None:
+def test_it_finishes_a_killed_move_after_which_each_node_has_each_range(make_sandbox):
     sandbox = form_cluster(make_sandbox(2, ini={"cluster": {"n": "3"}}))
     add_data(sandbox)
     sandbox.scale(3)
@@ -85,13 +82,13 @@ def test_it_finishes_a_killed_move_after_which_each_node_has_each_range(make_san
     assert_data_on(sandbox, 3)
 
 
-def cordon(sandbox: Sandbox, pod: str) -> None:
+def cordon(sandbox, pod):
     path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
     put(sandbox, "couchdb-0", path, ask(sandbox, "couchdb-0", path) | {"decom": True})
     pass_time(sandbox)
 
 
-def test_a_drain_is_cancelled(make_sandbox: Make) -> None:
+def test_a_drain_is_cancelled(make_sandbox):
     """The last hook leaves the cancellation to the first hook. Plain ``scale`` does both."""
     sandbox = with_data(make_sandbox, 3)
     cordon(sandbox, "couchdb-2")
@@ -100,7 +97,7 @@ def test_a_drain_is_cancelled(make_sandbox: Make) -> None:
     assert "because of a drain" not in str(run(sandbox, *AFTER).expect(0).json["warnings"])
 
 
-def test_it_ends_the_maintenance_mode_of_a_killed_drain(make_sandbox: Make) -> None:
+def test_it_ends_the_maintenance_mode_of_a_killed_drain(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     configure(sandbox, ["couchdb-2"], "couchdiscover/maintenance", "drain")
     configure(sandbox, ["couchdb-2"], "couchdb/maintenance_mode", "nolb")
@@ -108,7 +105,7 @@ def test_it_ends_the_maintenance_mode_of_a_killed_drain(make_sandbox: Make) -> N
     assert ask(sandbox, "couchdb-2", "/_up")["status"] == "ok"
 
 
-def two_of_three(make: Make) -> Sandbox:
+def two_of_three(make):
     """After this growth, each node has each range."""
     sandbox = form_cluster(make(2, ini={"cluster": {"n": "3"}}))
     put(sandbox, "couchdb-0", "/orders?q=1")
@@ -118,7 +115,7 @@ def two_of_three(make: Make) -> Sandbox:
 
 
 @pytest.mark.slow
-def test_it_leaves_nothing_after_a_kill(make_sandbox: Make) -> None:
+def test_it_leaves_nothing_after_a_kill(make_sandbox):
     """The hook is killed at each of its last writes."""
     whole = run(two_of_three(make_sandbox), *AFTER).expect(0)
     requests = [sent.request for sent in whole.requests]

@@ -9,11 +9,8 @@ import pytest
 from couchdiscover.commands.move.apply import pushes
 from couchdiscover.couch import reader
 from couchdiscover_sandbox.couchdb.documents import Document
-from couchdiscover_sandbox.couchdb.volume import File
-from couchdiscover_sandbox.http import Request
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, intercept
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import intercept
 from tests.support.setups.scaling import with_data
 
 pytestmark = pytest.mark.slow
@@ -24,13 +21,13 @@ SCALE_DOWN = "scale", "--replicas=3", "--timeout=2m"
 
 
 @pytest.fixture
-def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
+def sandbox(make_sandbox, monkeypatch):
     """A cluster of four nodes, on which reading a single revision is slow."""
     for module in (reader, pushes):
         monkeypatch.setattr(module, "SINGLE_READS", SINGLE_READS)
     cluster = with_data(make_sandbox, 4)
 
-    def delay(_pod: str, request: Request) -> None:
+    def delay(_pod, request):
         if "orders." in request.path and "rev" in request.query:
             cluster.network.skip(SECONDS_PER_READ)
 
@@ -38,22 +35,22 @@ def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
     return cluster
 
 
-def find_moving_document(sandbox: Sandbox) -> tuple[str, str]:
+def find_moving_document(sandbox):
     """Returns the path of a file on the last pod, and the id of one of its documents."""
     files = sandbox.node("couchdb-3").volume.shards.items()
     return next((path, min(file.docs)) for path, file in files if "/orders." in path and file.docs)
 
 
-def add_conflicts(file: File, name: str, numbers: range) -> None:
+def add_conflicts(file, name, numbers):
     for number in numbers:
         file.merge(Document.of(name, f"1-{number:032x}", {}))
 
 
-def count_leaves(sandbox: Sandbox, path: str, name: str) -> list[int]:
+def count_leaves(sandbox, path, name):
     return [len(sandbox.node(pod).volume.shards[path].docs[name].leaves) for pod in sandbox.pods]
 
 
-def test_a_document_with_many_conflicts_is_moved(sandbox: Sandbox) -> None:
+def test_a_document_with_many_conflicts_is_moved(sandbox):
     path, name = find_moving_document(sandbox)
     for pod in sandbox.pods:
         if file := sandbox.node(pod).volume.shards.get(path):
@@ -62,7 +59,7 @@ def test_a_document_with_many_conflicts_is_moved(sandbox: Sandbox) -> None:
     assert count_leaves(sandbox, path, name) == [1 + CONFLICTS] * 3
 
 
-def test_many_conflicts_that_only_the_drained_node_has_received_are_saved(sandbox: Sandbox) -> None:
+def test_many_conflicts_that_only_the_drained_node_has_received_are_saved(sandbox):
     path, name = find_moving_document(sandbox)
     run(sandbox, "drain", "--replicas=3").expect(0)
     add_conflicts(sandbox.node("couchdb-3").volume.shards[path], name, range(CONFLICTS))
@@ -70,7 +67,7 @@ def test_many_conflicts_that_only_the_drained_node_has_received_are_saved(sandbo
     assert count_leaves(sandbox, path, name) == [1 + CONFLICTS] * 3
 
 
-def test_a_late_write_to_a_document_with_many_conflicts_is_saved(sandbox: Sandbox) -> None:
+def test_a_late_write_to_a_document_with_many_conflicts_is_saved(sandbox):
     path, name = find_moving_document(sandbox)
     run(sandbox, "drain", "--replicas=3").expect(0)
     for pod in sandbox.pods:

@@ -5,22 +5,18 @@ outdated map. Such a write can look like a revision that the current copies have
 forgotten, and if the two cannot be told apart, the command must refuse.
 """
 
-from typing import Any
-
 import pytest
 
 from couchdiscover.commands.move import observe, phases
-from couchdiscover.couch.shards import Transfer
-from couchdiscover.observe.readers import Readers
 from couchdiscover_sandbox.couchdb.documents import Document, edit
-from couchdiscover_sandbox.couchdb.volume import File, checkpoint_id
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.couchdb.volume import checkpoint_id
+from couchdiscover_sandbox.http import Response
 from tests.support.histories.limits import said
-from tests.support.histories.scaling.actions import OLD_FILE, Actions
+from tests.support.histories.scaling.actions import OLD_FILE
 from tests.support.histories.scaling.generator import SCALING
 from tests.support.histories.scaling.ledger import COUNTER, REVS_LIMIT
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, intercept
+from tests.support.setups.nodes import intercept
 from tests.support.setups.scaling import add_late_writes, assert_data_on, with_data
 
 TWICE_MOVED = "large=1: create a q=2; upgrade 6; add a; before 3"
@@ -30,13 +26,13 @@ FORGETTING = ["purge a", "wear a"]
 slow = pytest.mark.slow
 
 
-def mapped(actions: Actions, name: str) -> list[File]:
+def mapped(actions, name):
     shards = actions.cluster.node("couchdb-0").map_of("a")
     assert shards
     return [*actions.ledger.files(shards, *shards.ranges_of(name)).values()]
 
 
-def write_late(actions: Actions, *, also_to: int = 0) -> list[str]:
+def write_late(actions, *, also_to=0):
     """Writes to each drained file, and to so many mapped copies. CouchDB pushes none of it."""
     actions.late("a")
     names = [*actions.ledger.databases["a"].late_writes]
@@ -47,11 +43,11 @@ def write_late(actions: Actions, *, also_to: int = 0) -> list[str]:
     return names
 
 
-def are_saved(actions: Actions, names: list[str]) -> bool:
+def are_saved(actions, names):
     return all(name in file.live for name in names for file in mapped(actions, name))
 
 
-def drain_again(actions: Actions) -> int:
+def drain_again(actions):
     """Fails if a deleted document is back, or if a failure is not a refusal that names files."""
     actions.play("scale 3")
     actions.cluster.network.skip(60)
@@ -67,9 +63,7 @@ def drain_again(actions: Actions) -> int:
 @slow
 @pytest.mark.parametrize("history", ["replicas=4: before 3", "replicas=5: before 3"])
 @pytest.mark.parametrize("also_to", [0, 1, 2])
-def test_a_write_in_the_last_moment_is_saved(
-    history: str, also_to: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_write_in_the_last_moment_is_saved(history, also_to, monkeypatch):
     """The write arrives right before the search for late writes.
 
     If it came earlier, the drain would see that the copies in the shard map differ.
@@ -77,7 +71,7 @@ def test_a_write_in_the_last_moment_is_saved(
     with SCALING.after(history) as actions:
         late, find = list[str](), observe.find_late_writes
 
-        def write_and_find(*arguments: Any) -> object:
+        def write_and_find(*arguments):
             late[:] = late or write_late(actions, also_to=also_to)
             return find(*arguments)
 
@@ -87,7 +81,7 @@ def test_a_write_in_the_last_moment_is_saved(
 
 
 @slow
-def test_a_checkpoint_with_a_lost_copy_proves_nothing() -> None:
+def test_a_checkpoint_with_a_lost_copy_proves_nothing():
     with SCALING.after("replicas=4: before 3") as actions:
         late = write_late(actions)
         for file in actions.cluster.node("couchdb-3").volume.shards.values():
@@ -99,7 +93,7 @@ def test_a_checkpoint_with_a_lost_copy_proves_nothing() -> None:
 @slow
 @pytest.mark.parametrize(("updates", "code"), [(REVS_LIMIT, 0), (REVS_LIMIT + 1, 6)])
 @pytest.mark.in_ci
-def test_a_late_update_of_a_document_that_clients_keep_editing(updates: int, code: int) -> None:
+def test_a_late_update_of_a_document_that_clients_keep_editing(updates, code):
     """It can be saved only while the current copies remember the revision with its number."""
     with SCALING.after("replicas=4: create a q=1; upgrade 5; before 3") as actions:
         nodes = map(actions.cluster.node, actions.cluster.pods[3:])
@@ -112,12 +106,12 @@ def test_a_late_update_of_a_document_that_clients_keep_editing(updates: int, cod
         assert [file.lacks(late) for file in mapped(actions, "d0")] == [bool(code)] * 3
 
 
-def test_refused_late_writes_end_the_drain_at_once(make_sandbox: Make) -> None:
+def test_refused_late_writes_end_the_drain_at_once(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", "--replicas=3").expect(0)
     path = add_late_writes(sandbox, "couchdb-3", 2)
 
-    def validate(_pod: str, request: Request) -> Response | None:
+    def validate(_pod, request):
         is_late = request.path.endswith("/_bulk_docs") and b'"late' in request.body
         return Response(201, [{"id": "late", "error": "forbidden"}]) if is_late else None
 
@@ -135,7 +129,7 @@ def test_refused_late_writes_end_the_drain_at_once(make_sandbox: Make) -> None:
 
 
 @slow
-def test_a_write_that_couchdb_is_about_to_push_is_not_refused() -> None:
+def test_a_write_that_couchdb_is_about_to_push_is_not_refused():
     with SCALING.after("replicas=4 slow=1: before 3; purge a; wait") as actions:
         late, network = write_late(actions), actions.cluster.network
         node = actions.cluster.node("couchdb-3")
@@ -155,7 +149,7 @@ def test_a_write_that_couchdb_is_about_to_push_is_not_refused() -> None:
 class TestForgottenRevisions:
     @pytest.mark.parametrize("large", [0, 1])
     @pytest.mark.in_ci
-    def test_a_range_was_only_on_drained_pods(self, forget: str, large: int) -> None:
+    def test_a_range_was_only_on_drained_pods(self, forget, large):
         with SCALING.after(f"replicas=6 large={large}:") as actions:
             last = {*map(actions.cluster.name_of, actions.cluster.pods[3:])}
             ask = actions.ledger.ask
@@ -167,18 +161,18 @@ class TestForgottenRevisions:
 
     @pytest.mark.parametrize("lost", "012")
     @pytest.mark.parametrize("n", [2, 3])
-    def test_a_volume_is_lost(self, forget: str, n: int, lost: str) -> None:
+    def test_a_volume_is_lost(self, forget, n, lost):
         with SCALING.after(f"n={n} {TWICE_MOVED}; lose {lost}; wait; {forget}") as actions:
             drain_again(actions)
 
     @pytest.mark.parametrize("n", [1, 2, 3])
     @pytest.mark.parametrize("drain", ["wait", "before 3"])
-    def test_the_file_is_from_a_scale_up(self, forget: str, n: int, drain: str) -> None:
+    def test_the_file_is_from_a_scale_up(self, forget, n, drain):
         history = f"create a q=8; upgrade 4; add a; upgrade 7; {drain}; {forget}"
         with SCALING.after(f"large=1 n={n}: {history}") as actions:
             drain_again(actions)
 
-    def test_the_file_also_has_a_late_write(self, forget: str) -> None:
+    def test_the_file_also_has_a_late_write(self, forget):
         """After a purge, the late write cannot be distinguished from a purged document."""
         with SCALING.after(f"{TWICE_MOVED}; {forget}") as actions:
             late = write_late(actions)
@@ -187,14 +181,14 @@ class TestForgottenRevisions:
             assert are_saved(actions, late)
 
     @pytest.mark.in_ci
-    def test_a_late_write_is_saved_and_then_deleted(self, forget: str) -> None:
+    def test_a_late_write_is_saved_and_then_deleted(self, forget):
         with SCALING.after(f"replicas=4: before 3; late a; before 3; {forget}") as actions:
             assert drain_again(actions) == 6
 
 
 @slow
 @pytest.mark.parametrize("replicas", [4, 5, 6])
-def test_clients_edit_one_document_all_the_time(replicas: int) -> None:
+def test_clients_edit_one_document_all_the_time(replicas):
     with SCALING.after(f"replicas={replicas} busy=1 slow=1: before 3") as actions:
         assert actions.last.code == 0
         assert mapped(actions, COUNTER)[0].docs[COUNTER].winner.position > 2 * REVS_LIMIT
@@ -204,13 +198,13 @@ def test_clients_edit_one_document_all_the_time(replicas: int) -> None:
 # --- old files on the pods that get copies ---
 
 
-def is_moving(actions: Actions) -> bool:
+def is_moving(actions):
     maps = actions.cluster.node("couchdb-0").dbs.docs.values()
     return any("couchdiscover" in document.winner.body for document in maps)
 
 
 @slow
-def test_all_blocking_files_are_named_before_a_move_begins() -> None:
+def test_all_blocking_files_are_named_before_a_move_begins():
     with SCALING.after("large=1: create a q=8; upgrade 6; wear a; before 3") as actions:
         files = OLD_FILE.findall(said(actions.last))
         actions.last.expect(6, f"could come back from {len(files)} old files.", steps=[])
@@ -221,7 +215,7 @@ def test_all_blocking_files_are_named_before_a_move_begins() -> None:
 
 
 @slow
-def test_the_refusal_names_the_way_out_of_begun_moves() -> None:
+def test_the_refusal_names_the_way_out_of_begun_moves():
     """A killed drain has begun moves, and then the files for other moves become outdated."""
     with SCALING.after("large=1: create a q=8; upgrade 6") as actions:
         with pytest.MonkeyPatch.context() as patch:
@@ -236,7 +230,7 @@ def test_the_refusal_names_the_way_out_of_begun_moves() -> None:
 
 
 @slow
-def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch):
     """A scale-up is taken back while the shard maps name four copies. A write that is on its way
     to the new copy would look like a forgotten revision."""
     with SCALING.after(": apply 4") as actions:
@@ -245,7 +239,7 @@ def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch: pytest.MonkeyPatch)
             actions.play("rebalance")
         assert is_moving(actions)
 
-        def blocks_if_mapped(readers: Readers, transfer: Transfer, _: object) -> bool:
+        def blocks_if_mapped(readers, transfer, _):
             return transfer.file in readers.observation.mapped_on(transfer.target.node)
 
         monkeypatch.setattr(observe, "blocks_move", blocks_if_mapped)
@@ -253,7 +247,7 @@ def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch: pytest.MonkeyPatch)
 
 
 @slow
-def test_a_blocked_share_gets_a_warning_whose_advice_helps() -> None:
+def test_a_blocked_share_gets_a_warning_whose_advice_helps():
     with SCALING.after("replicas=4 large=1 feed=1: upgrade 3; purge a; upgrade 4") as actions:
         assert "old files block moves" in said(actions.last.expect(0))
         assert "cannot move there: couchdb-3." in said(actions.last)
@@ -264,7 +258,7 @@ def test_a_blocked_share_gets_a_warning_whose_advice_helps() -> None:
 
 
 @slow
-def test_a_missing_copy_moves_no_other_database() -> None:
+def test_a_missing_copy_moves_no_other_database():
     with SCALING.after("replicas=5 large=1: create a q=1") as actions:
         for name in "cdef":  # CouchDB happens to put them on the same nodes
             actions.cluster.network.random.seed(0)
@@ -275,7 +269,7 @@ def test_a_missing_copy_moves_no_other_database() -> None:
         assert "not evened out" in said(actions.last)
 
 
-def test_a_drained_pod_that_restarts_is_not_told_to_rebalance(make_sandbox: Make) -> None:
+def test_a_drained_pod_that_restarts_is_not_told_to_rebalance(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", "--replicas=3").expect(0)
     sandbox.restart("couchdb-3")

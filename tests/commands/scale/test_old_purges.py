@@ -5,8 +5,6 @@ so a repeated purge removes it.
 """
 
 import signal
-from collections.abc import Iterable
-from pathlib import Path
 
 import pytest
 
@@ -15,12 +13,10 @@ from tests.support.histories.moving import BEFORE_SHARD_FILE
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.remedies import Operator, json_values
-from tests.support.running.processes import Running
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.documents import paths_by_pod
-from tests.support.setups.nodes import Make, ask, put, send_request
+from tests.support.setups.nodes import ask, put, send_request
 from tests.support.setups.pod_exec import STDIN
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
@@ -33,29 +29,25 @@ RETURNING = [f"returning-{number}" for number in range(20)]
 """The documents that are purged first, and later created again."""
 
 
-def create(
-    sandbox: Sandbox, names: Iterable[str], database: str = "orders"
-) -> list[tuple[str, list[str]]]:
+def create(sandbox, names, database="orders"):
     """Returns each new document's ID and revisions."""
     body = {"docs": [{"_id": name} for name in names]}
     rows = ask(sandbox, FIRST, f"/{database}/_bulk_docs", "POST", body)
     return [(row["id"], [row["rev"]]) for row in rows]
 
 
-def synchronize(sandbox: Sandbox) -> None:
+def synchronize(sandbox):
     """Waits for CouchDB's replications, the last of which begins 5 s after a change."""
     ask(sandbox, FIRST, "/orders/_sync_shards", "POST")
     sandbox.network.sleep(8)
 
 
-def purge(
-    sandbox: Sandbox, documents: Iterable[tuple[str, list[str]]], database: str = "orders"
-) -> None:
+def purge(sandbox, documents, database="orders"):
     for batch in batches(documents, len(RETURNING)):
         ask(sandbox, FIRST, f"/{database}/_purge", "POST", dict(batch))
 
 
-def with_old_purges(sandbox: Sandbox, count: int | None = 300, n: int = 3) -> Sandbox:
+def with_old_purges(sandbox, count=300, n=3):
     """Forms a cluster whose copies will forget the purges of ``RETURNING`` when they compact.
 
     ``count`` purges follow these. With None, nothing is purged at all.
@@ -72,7 +64,7 @@ def with_old_purges(sandbox: Sandbox, count: int | None = 300, n: int = 3) -> Sa
     return sandbox
 
 
-def return_and_forget(sandbox: Sandbox, pods: Iterable[str]) -> None:
+def return_and_forget(sandbox, pods):
     """Creates the documents again, and lets the copies on these pods forget their purges."""
     create(sandbox, RETURNING)
     paths = dict(paths_by_pod(sandbox, "orders"))
@@ -81,22 +73,22 @@ def return_and_forget(sandbox: Sandbox, pods: Iterable[str]) -> None:
     synchronize(sandbox)
 
 
-def move(sandbox: Sandbox, *words: str, patches: str = "") -> Running:
+def move(sandbox, *words, patches=""):
     patches = f"seed_small_files expect_short_requests {patches}"
     return start(sandbox, *words, "--timeout=60s", TEST_PATCHES=patches)
 
 
-def scale(sandbox: Sandbox, replicas: int, patches: str = "") -> Running:
+def scale(sandbox, replicas, patches=""):
     return move(sandbox, "scale", f"--replicas={replicas}", "--copy-files", patches=patches)
 
 
-def count_documents(sandbox: Sandbox, database: str = "orders") -> list[int]:
+def count_documents(sandbox, database="orders"):
     """Returns the number of documents in each mapped copy."""
     return [ask(sandbox, *copy)["doc_count"] for copy in paths_by_pod(sandbox, database)]
 
 
-def assert_returned(sandbox: Sandbox) -> None:
-    def has_all(pod: str, path: str) -> bool:
+def assert_returned(sandbox):
+    def has_all(pod, path):
         return all(send_request(sandbox, pod, f"{path}/{name}").ok for name in RETURNING)
 
     synchronize(sandbox)
@@ -107,14 +99,14 @@ def assert_returned(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.parametrize("pod", [FIRST, "couchdb-1"])
-def test_only_one_copy_has_forgotten_purges(real_sandbox: Make, pod: str) -> None:
+def test_only_one_copy_has_forgotten_purges(real_sandbox, pod):
     sandbox = with_old_purges(real_sandbox(2))
     return_and_forget(sandbox, [pod])
     assert "its range has had purges" in scale(sandbox, 3).wait(300).expect(0).err
     assert_returned(sandbox)
 
 
-def test_the_source_has_forgotten_its_only_purge(real_sandbox: Make) -> None:
+def test_the_source_has_forgotten_its_only_purge(real_sandbox):
     """On 3.5.2, the ``purge_seq`` of two copies falls back to 0, and the third sends it again."""
     sandbox = form_cluster(real_sandbox(4))
     put(sandbox, FIRST, "/orders?q=1&n=3")
@@ -131,11 +123,11 @@ def test_the_source_has_forgotten_its_only_purge(real_sandbox: Make) -> None:
     assert count_documents(sandbox) == [KEPT + len(RETURNING)] * 3
 
 
-def test_the_first_purges_come_during_the_seed_and_are_forgotten(real_sandbox: Make) -> None:
+def test_the_first_purges_come_during_the_seed_and_are_forgotten(real_sandbox):
     sandbox = with_old_purges(real_sandbox(1), count=None)
     later = create(sandbox, (f"later-{number}" for number in range(150)))
 
-    def purge_and_forget(_: object) -> None:
+    def purge_and_forget(_):
         purge(sandbox, later)
         return_and_forget(sandbox, [FIRST])
 
@@ -145,7 +137,7 @@ def test_the_first_purges_come_during_the_seed_and_are_forgotten(real_sandbox: M
     assert count_documents(sandbox) == [KEPT + len(RETURNING)] * 2
 
 
-def test_many_purges_follow_a_killed_seed(real_sandbox: Make) -> None:
+def test_many_purges_follow_a_killed_seed(real_sandbox):
     sandbox = with_old_purges(real_sandbox(1), count=None)
     later = create(sandbox, (f"later-{number}" for number in range(150)))
     assert scale(sandbox, 2, "die_after_rename").wait(300).code == -signal.SIGKILL
@@ -155,9 +147,7 @@ def test_many_purges_follow_a_killed_seed(real_sandbox: Make) -> None:
     assert count_documents(sandbox) == [KEPT + len(RETURNING)] * 2
 
 
-def test_a_range_returns_to_a_file_with_purges_that_the_others_have_forgotten(
-    real_sandbox: Make,
-) -> None:
+def test_a_range_returns_to_a_file_with_purges_that_the_others_have_forgotten(real_sandbox):
     """The old file lacks the documents that were created again, so it could not return them."""
     sandbox = with_old_purges(real_sandbox(2), n=1)
     ((first, _),) = paths_by_pod(sandbox, "orders")
@@ -171,7 +161,7 @@ def test_a_range_returns_to_a_file_with_purges_that_the_others_have_forgotten(
     assert count_documents(sandbox) == [KEPT + len(RETURNING)]
 
 
-def test_a_late_write_does_not_make_an_old_file_repeat_its_purges(real_sandbox: Make) -> None:
+def test_a_late_write_does_not_make_an_old_file_repeat_its_purges(real_sandbox):
     sandbox = with_old_purges(real_sandbox(2), n=1)
     configure(sandbox, sandbox.pods, "cluster/n", "1")
     ((old, path),) = paths_by_pod(sandbox, "orders")
@@ -196,7 +186,7 @@ def test_a_late_write_does_not_make_an_old_file_repeat_its_purges(real_sandbox: 
     assert count_documents(sandbox) == [KEPT + len(RETURNING) + is_replicated]
 
 
-def with_many_purges(sandbox: Sandbox, databases: Iterable[str]) -> Sandbox:
+def with_many_purges(sandbox, databases):
     """Adds a node to a cluster whose databases need several batches for their purges alone."""
     for name in databases:
         put(form_cluster(sandbox), FIRST, f"/{name}?q=1")
@@ -205,7 +195,7 @@ def with_many_purges(sandbox: Sandbox, databases: Iterable[str]) -> Sandbox:
     return sandbox
 
 
-def test_several_idle_databases_with_many_purges_move_in_one_run(real_sandbox: Make) -> None:
+def test_several_idle_databases_with_many_purges_move_in_one_run(real_sandbox):
     databases = "orders", "invoices", "customers", "articles"
     sandbox = with_many_purges(real_sandbox(1), databases)
     scale(sandbox, 2).wait(300).expect(0)
@@ -213,7 +203,7 @@ def test_several_idle_databases_with_many_purges_move_in_one_run(real_sandbox: M
         assert count_documents(sandbox, name) == [KEPT] * 2
 
 
-def test_no_push_outlasts_an_interrupted_command(real_sandbox: Make) -> None:
+def test_no_push_outlasts_an_interrupted_command(real_sandbox):
     """The push is slow, because it sends one document at a time."""
     sandbox = with_many_purges(real_sandbox(1), ["orders"])
     ((_, path),) = paths_by_pod(sandbox, "orders")
@@ -230,9 +220,7 @@ def test_no_push_outlasts_an_interrupted_command(real_sandbox: Make) -> None:
 
 
 @pytest.mark.runs(PAGE, "url=")
-def test_rebuilding_a_view_returns_a_document_that_a_purge_has_hidden(
-    real_sandbox: Make, tmp_path: Path
-) -> None:
+def test_rebuilding_a_view_returns_a_document_that_a_purge_has_hidden(real_sandbox, tmp_path):
     sandbox = form_cluster(real_sandbox(1))
     put(sandbox, FIRST, "/orders?q=1")
     design = {"views": {"by_date": {"map": "function (doc) { emit(doc._id, '\\n') }"}}}
@@ -247,9 +235,7 @@ def test_rebuilding_a_view_returns_a_document_that_a_purge_has_hidden(
 
 
 @pytest.mark.parametrize("option", [(), ("--copy-files",)], ids=["plain", "seeded"])
-def test_a_view_that_is_added_during_a_move_is_built_in_each_range(
-    real_sandbox: Make, option: tuple[str, ...]
-) -> None:
+def test_a_view_that_is_added_during_a_move_is_built_in_each_range(real_sandbox, option):
     """One of the two ranges gets no write, not even the design document."""
     sandbox = form_cluster(real_sandbox(1))
     put(sandbox, FIRST, "/orders?q=2")

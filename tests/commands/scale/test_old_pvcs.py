@@ -8,7 +8,6 @@ import pytest
 
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.generator import SCALING
-from tests.support.histories.scaling.release import Release
 from tests.support.running.runs import run
 
 pytestmark = pytest.mark.slow
@@ -16,43 +15,43 @@ pytestmark = pytest.mark.slow
 KINDS = ["parallel=1", "parallel=0", "hook=1", "parallel=0 hook=1"]
 
 
-def start(cluster: Release, replicas: int) -> None:
+def start(cluster, replicas):
     cluster.apply(replicas=replicas)
     cluster.control(patiently=True)
 
 
-def outsiders(cluster: Release) -> list[str]:
+def outsiders(cluster):
     """Returns the Ready pods that the first node does not list, or does not reach."""
     first = cluster.node("couchdb-0")
     inside = first.members & {first.name, *first.connected}
     return [pod for pod in cluster.ready_pods if cluster.name_of(pod) not in inside]
 
 
-def assert_all_in(cluster: Release) -> None:
+def assert_all_in(cluster):
     assert (cluster.ready_pods, outsiders(cluster)) == (cluster.pods, [])
 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("old", "new"), [(5, 5), (6, 6), (6, 5), (5, 6), (7, 7)])
-def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(kind: str, old: int, new: int) -> None:
+def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(kind, old, new):
     with SCALING.after(f"replicas={old} {kind}: upgrade 3; apply {new}") as actions:
         assert_all_in(actions.cluster)
 
 
 @pytest.mark.parametrize("size", [2, 3])
-def test_pods_return_to_one_node(size: int) -> None:
+def test_pods_return_to_one_node(size):
     with SCALING.after(f"replicas={size} n=1: upgrade 1; apply {size}") as actions:
         assert_all_in(actions.cluster)
 
 
-def test_pods_return_that_were_removed_unread() -> None:
+def test_pods_return_that_were_removed_unread():
     with SCALING.after("replicas=5: abandon; abandon") as actions:
         assert actions.cluster.replicas == 3
         start(actions.cluster, 5)
         assert_all_in(actions.cluster)
 
 
-def test_pods_return_to_peers_without_volume_markers() -> None:
+def test_pods_return_to_peers_without_volume_markers():
     with SCALING.after("replicas=5: upgrade 3") as actions:
         for node in map(actions.cluster.node, actions.cluster.pods):
             node.dbs.delete_local("couchdiscover")
@@ -62,7 +61,7 @@ def test_pods_return_to_peers_without_volume_markers() -> None:
 
 @pytest.mark.parametrize("size", [4, 5])
 @pytest.mark.parametrize("down", ["0", "01"])
-def test_pods_return_while_peers_are_down(size: int, down: str) -> None:
+def test_pods_return_while_peers_are_down(size, down):
     with SCALING.after(f"replicas={size}: upgrade 3") as actions:
         for number in down:
             actions.evict(number)
@@ -72,7 +71,7 @@ def test_pods_return_while_peers_are_down(size: int, down: str) -> None:
 
 
 @pytest.mark.parametrize("size", [4, 5])
-def test_pods_return_in_a_cold_start(size: int) -> None:
+def test_pods_return_in_a_cold_start(size):
     with SCALING.after(f"replicas={size}: upgrade 3") as actions:
         start(actions.cluster, 0)
         start(actions.cluster, size)
@@ -80,7 +79,7 @@ def test_pods_return_in_a_cold_start(size: int) -> None:
 
 
 @pytest.mark.parametrize("size", [4, 5])
-def test_pods_return_and_their_time_ends_before_the_join(size: int) -> None:
+def test_pods_return_and_their_time_ends_before_the_join(size):
     with SCALING.after(f"replicas={size}: upgrade 3") as actions:
         cluster = actions.cluster
         cluster.run_in_pod = lambda *_: False
@@ -90,13 +89,13 @@ def test_pods_return_and_their_time_ends_before_the_join(size: int) -> None:
 
 @pytest.mark.parametrize("size", [4, 5])
 @pytest.mark.parametrize("change", ["drop a", "create a q=1", "create b q=1"])
-def test_pods_return_after_a_change(size: int, change: str) -> None:
+def test_pods_return_after_a_change(size, change):
     with SCALING.after(f"replicas={size}: upgrade 3; {change}; apply {size}") as actions:
         assert_all_in(actions.cluster)
 
 
 @pytest.mark.parametrize("size", [4, 6])
-def test_the_probe_of_the_example_with_a_job(size: int) -> None:
+def test_the_probe_of_the_example_with_a_job(size):
     """The probe fails while a node's own document in ``_nodes`` has ``decom``."""
     with SCALING.after(f"replicas={size} init=0: upgrade 3") as actions:
         cluster = actions.cluster
@@ -104,7 +103,7 @@ def test_the_probe_of_the_example_with_a_job(size: int) -> None:
         start(cluster, size)
         cluster.network.skip(300)
 
-        def held_back() -> list[bool]:
+        def held_back():
             nodes = map(cluster.node, cluster.pods[3:])
             return [bool(n.membership.docs[n.name].winner.body.get("decom")) for n in nodes]
 
@@ -118,7 +117,7 @@ def test_the_probe_of_the_example_with_a_job(size: int) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("history", ["upgrade 5", "upgrade 5; before 3"])
-def test_all_pods_rejoin_after_a_healthy_cold_start(kind: str, history: str) -> None:
+def test_all_pods_rejoin_after_a_healthy_cold_start(kind, history):
     with SCALING.after(f"{kind}: {history}") as actions:
         start(actions.cluster, 0)
         start(actions.cluster, 5)
@@ -127,7 +126,7 @@ def test_all_pods_rejoin_after_a_healthy_cold_start(kind: str, history: str) -> 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("event", ["restart", "cold start", "partition", "conflict"])
-def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind: str, event: str) -> None:
+def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind, event):
     with SCALING.after(f"{kind}:") as actions:
         cluster = actions.cluster
         old_members = cluster.node("couchdb-1").volume.nodes.copy()
@@ -157,7 +156,7 @@ def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind: str, event: str) 
 
 @pytest.mark.parametrize("history", ["", "before 3"])
 @pytest.mark.parametrize("keeps_volume", [True, False])
-def test_healthy_pod_and_a_peer_that_is_cut_off(history: str, keeps_volume: bool) -> None:
+def test_healthy_pod_and_a_peer_that_is_cut_off(history, keeps_volume):
     with SCALING.after(f"replicas=5: {history}") as actions:
         cluster = actions.cluster
         cluster.cut_off("couchdb-1")

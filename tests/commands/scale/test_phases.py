@@ -20,7 +20,7 @@ DRAINED = DRAINING.drained(["a volume"], ["3 old shard files"])
 Event = Callable[[ScaleDown], ScaleDown]
 
 
-def connected(pod: str) -> Event:
+def connected(pod):
     return lambda state: state.with_connected({"stays", pod})
 
 
@@ -94,9 +94,7 @@ def connected(pod: str) -> Event:
         ),
     ],
 )
-def test_each_event_leads_to_the_expected_phase_and_ignored_pods(
-    before: ScaleDown, event: Event, phase: str, ignored: set[str]
-) -> None:
+def test_each_event_leads_to_the_expected_phase_and_ignored_pods(before, event, phase, ignored):
     after = event(before)
     assert (after.outside is not None) == (phase == "DRAINING")
     assert after.ignored_pods == ignored

@@ -6,14 +6,12 @@ member was removed too early.
 """
 
 from collections import Counter
-from pathlib import Path
-from typing import Any
 
 import pytest
 
 from couchdiscover.commands.run import apply
 from couchdiscover.commands.run.repair.apply import purge_checkpoints
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.checks.guard import Guard
 from tests.support.pages.blocks import block_of
 from tests.support.pages.remedies import REPAIRS, Operator, filled_in
@@ -21,7 +19,6 @@ from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod
 from tests.support.setups.move_trouble import dies_when_copies_are_named
 from tests.support.setups.nodes import DEAD, DOCUMENTS, Make, ask, intercept, put
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import with_data
 
 FIRST, DRAINED = "couchdb-0", "couchdb-3"
@@ -33,13 +30,13 @@ PROBLEM = "purge_checkpoints_outdated"
 slow = pytest.mark.slow
 
 
-def purge_in_each_range(sandbox: Sandbox) -> None:
+def purge_in_each_range(sandbox):
     rows = ask(sandbox, FIRST, "/orders/_all_docs")["rows"][: DOCUMENTS - 2]
     ask(sandbox, FIRST, "/orders/_purge", "POST", {r["id"]: [r["value"]["rev"]] for r in rows})
     sandbox.network.skip(60)
 
 
-def targets(sandbox: Sandbox) -> Counter[str]:
+def targets(sandbox):
     """Counts the purge checkpoints in all files of all pods by their target."""
     return Counter(
         str(body["target"])
@@ -50,7 +47,7 @@ def targets(sandbox: Sandbox) -> Counter[str]:
     )
 
 
-def after_a_drain(make: Make) -> tuple[Sandbox, str]:
+def after_a_drain(make):
     """Returns a cluster whose drained pod is gone but still a member, and that member's name."""
     sandbox = with_data(make, 4)
     purge_in_each_range(sandbox)
@@ -62,22 +59,22 @@ def after_a_drain(make: Make) -> tuple[Sandbox, str]:
     return sandbox, name
 
 
-def after_a_rename(make: Make) -> Sandbox:
+def after_a_rename(make):
     sandbox = with_data(make, 3)
     purge_in_each_range(sandbox)
     sandbox.rename(namespace="restored")
     return sandbox
 
 
-def is_about_checkpoints(request: Request) -> bool:
+def is_about_checkpoints(request):
     is_listing = request.path.endswith("/_local_docs") and "purge-mem3-~" in str(request.query)
     return is_listing or "purge-mem3-" in request.path
 
 
-def kill_after(sandbox: Sandbox, requests: int) -> Guard:
+def kill_after(sandbox, requests):
     """Drops every request once the nodes have processed so many requests about checkpoints."""
 
-    def drop(_pod: str, request: Request, proceed: Any) -> Response | Wire:
+    def drop(_pod, request, proceed):
         nonlocal requests
         if requests <= 0:
             return Wire(reset=True)
@@ -89,7 +86,7 @@ def kill_after(sandbox: Sandbox, requests: int) -> Guard:
 
 
 @slow
-def test_run_deletes_only_the_checkpoints_of_the_drained_node(make_sandbox: Make) -> None:
+def test_run_deletes_only_the_checkpoints_of_the_drained_node(make_sandbox):
     sandbox, name = after_a_drain(make_sandbox)
     others = {target: count for target, count in targets(sandbox).items() if target != name}
     guard = Guard(sandbox)
@@ -98,7 +95,7 @@ def test_run_deletes_only_the_checkpoints_of_the_drained_node(make_sandbox: Make
     assert (targets(sandbox), guard.harmful) == (others, [])
 
 
-def test_check_reports_a_checkpoint_of_a_former_node_in_a_single_copy(make_sandbox: Make) -> None:
+def test_check_reports_a_checkpoint_of_a_former_node_in_a_single_copy(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     purge_in_each_range(sandbox)
     assert targets(sandbox)
@@ -110,16 +107,14 @@ def test_check_reports_a_checkpoint_of_a_former_node_in_a_single_copy(make_sandb
     assert (problem["reason"], problem["subjects"]) == (PROBLEM, ["orders"])
 
 
-def test_check_does_not_report_a_drained_node_before_or_after_its_removal(
-    make_sandbox: Make,
-) -> None:
+def test_check_does_not_report_a_drained_node_before_or_after_its_removal(make_sandbox):
     sandbox, _ = after_a_drain(make_sandbox)
     assert PROBLEM not in run(sandbox, "check").problems
     run(sandbox, "run").expect(0)
     assert PROBLEM not in run(sandbox, "check").expect(0).problems
 
 
-def test_check_does_not_report_the_checkpoints_of_an_unfinished_move(make_sandbox: Make) -> None:
+def test_check_does_not_report_the_checkpoints_of_an_unfinished_move(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     purge_in_each_range(sandbox)
     dies_when_copies_are_named(sandbox)
@@ -130,7 +125,7 @@ def test_check_does_not_report_the_checkpoints_of_an_unfinished_move(make_sandbo
     }
 
 
-def test_check_does_not_report_renamed_nodes_before_or_after_adopt(make_sandbox: Make) -> None:
+def test_check_does_not_report_renamed_nodes_before_or_after_adopt(make_sandbox):
     """Their checkpoints must be renamed, so the advice to delete them would do harm."""
     sandbox = after_a_rename(make_sandbox)
     assert PROBLEM not in run(sandbox, "check").problems
@@ -138,7 +133,7 @@ def test_check_does_not_report_renamed_nodes_before_or_after_adopt(make_sandbox:
     assert PROBLEM not in run(sandbox, "check").expect(0).problems
 
 
-def test_adopt_keeps_the_checkpoints_under_the_new_names(make_sandbox: Make) -> None:
+def test_adopt_keeps_the_checkpoints_under_the_new_names(make_sandbox):
     sandbox = after_a_rename(make_sandbox)
     before = targets(sandbox)
     ended = run(sandbox, "adopt").expect(0)
@@ -149,7 +144,7 @@ def test_adopt_keeps_the_checkpoints_under_the_new_names(make_sandbox: Make) -> 
 
 
 @slow
-def test_adopt_corrects_names_that_somebody_has_removed_by_hand(make_sandbox: Make) -> None:
+def test_adopt_corrects_names_that_somebody_has_removed_by_hand(make_sandbox):
     sandbox = after_a_rename(make_sandbox)
     for pod in sandbox.pods:
         for name in sandbox.node(pod).members - {sandbox.nodes[pod].name}:
@@ -178,7 +173,7 @@ def test_a_killed_command_leaves_no_checkpoint_when_it_is_repeated(
 
 
 @slow
-def test_a_drained_node_stays_a_member_until_all_members_are_available(make_sandbox: Make) -> None:
+def test_a_drained_node_stays_a_member_until_all_members_are_available(make_sandbox):
     sandbox, name = after_a_drain(make_sandbox)
     sandbox.stop("couchdb-1")
     run(sandbox, "run", "--timeout=10s").expect(4, "couchdb-1")
@@ -189,7 +184,7 @@ def test_a_drained_node_stays_a_member_until_all_members_are_available(make_sand
 
 
 @slow
-def test_a_drained_member_does_not_block_the_removal_of_a_dead_pod(make_sandbox: Make) -> None:
+def test_a_drained_member_does_not_block_the_removal_of_a_dead_pod(make_sandbox):
     """``run`` cannot remove the drained couchdb-4 first, because couchdb-3 never comes back."""
     sandbox = with_data(make_sandbox, 5)
     purge_in_each_range(sandbox)
@@ -202,12 +197,10 @@ def test_a_drained_member_does_not_block_the_removal_of_a_dead_pod(make_sandbox:
 
 
 @slow
-def test_a_drained_pod_that_returns_during_the_correction_stays_a_member(
-    make_sandbox: Make,
-) -> None:
+def test_a_drained_pod_that_returns_during_the_correction_stays_a_member(make_sandbox):
     sandbox, name = after_a_drain(make_sandbox)
 
-    def scale_up(_pod: str, request: Request) -> None:
+    def scale_up(_pod, request):
         if is_about_checkpoints(request) and sandbox.replicas == 3:
             sandbox.scale(4)
             for pod in sandbox.pods:  # the new pod's own run makes the nodes connect in this way
@@ -221,12 +214,10 @@ def test_a_drained_pod_that_returns_during_the_correction_stays_a_member(
 
 @slow
 @pytest.mark.parametrize("failure", ["an error", "a deletion without effect"])
-def test_a_drained_node_stays_a_member_if_a_file_cannot_be_corrected(
-    make_sandbox: Make, failure: str
-) -> None:
+def test_a_drained_node_stays_a_member_if_a_file_cannot_be_corrected(make_sandbox, failure):
     sandbox, name = after_a_drain(make_sandbox)
 
-    def fail(_pod: str, request: Request) -> Response | None:
+    def fail(_pod, request):
         if not is_about_checkpoints(request) or "orders" not in request.path:
             return None
         if failure == "an error":
@@ -240,9 +231,7 @@ def test_a_drained_node_stays_a_member_if_a_file_cannot_be_corrected(
 
 @slow
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_a_pod_becomes_ready_and_leaves_the_drained_node_to_a_job(
-    make_sandbox: Make, is_lost: bool
-) -> None:
+def test_a_pod_becomes_ready_and_leaves_the_drained_node_to_a_job(make_sandbox, is_lost):
     sandbox, name = after_a_drain(make_sandbox)
     sandbox.replace("couchdb-1", data=not is_lost)
     intercept(sandbox, lambda _, r: Wire(reset=True) if is_about_checkpoints(r) else None)
@@ -252,9 +241,7 @@ def test_a_pod_becomes_ready_and_leaves_the_drained_node_to_a_job(
 
 
 @slow
-def test_checking_many_files_can_take_longer_than_the_timeout(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_checking_many_files_can_take_longer_than_the_timeout(make_sandbox, monkeypatch):
     sandbox, name = after_a_drain(make_sandbox)
     put(sandbox, FIRST, "/many?q=32")
     monkeypatch.setattr(purge_checkpoints, "FILES_PER_REPORT", 2)
@@ -264,7 +251,7 @@ def test_checking_many_files_can_take_longer_than_the_timeout(
 
 
 @slow
-def test_a_move_corrects_an_old_file_before_it_uses_the_file_again(make_sandbox: Make) -> None:
+def test_a_move_corrects_an_old_file_before_it_uses_the_file_again(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", f"--pod={DRAINED}").expect(0)
     for path, file in sandbox.node(DRAINED).volume.shards.items():
@@ -277,9 +264,7 @@ def test_a_move_corrects_an_old_file_before_it_uses_the_file_again(make_sandbox:
 
 
 @slow
-def test_the_checks_object_if_the_checkpoints_stay(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_checks_object_if_the_checkpoints_stay(make_sandbox, monkeypatch):
     sandbox, _ = after_a_drain(make_sandbox)
     monkeypatch.setattr(apply, "correct_before_removal", lambda *_: None)
     guard = Guard(sandbox)
@@ -288,14 +273,14 @@ def test_the_checks_object_if_the_checkpoints_stay(
     assert "still contains" in guard.harmful[0]
 
 
-def list_checkpoints(operator: Operator, pod: str = FIRST) -> list[str]:
+def list_checkpoints(operator, pod=FIRST):
     """Runs the page's listing, and returns the former node of each checkpoint."""
     lines = operator.type(filled_in(block_of(REPAIRS, LIST), {"POD": pod})).splitlines()
     return [line.split()[0] for line in lines]
 
 
 @slow
-def test_the_commands_of_the_page_end_the_warning(newest_or_real: Make, tmp_path: Path) -> None:
+def test_the_commands_of_the_page_end_the_warning(newest_or_real, tmp_path):
     sandbox = form_cluster(newest_or_real(2))
     put(sandbox, FIRST, "/orders?q=1")
     put(sandbox, FIRST, "/orders/document", {})  # `check` reads no checkpoints in a blank file
@@ -314,14 +299,14 @@ def test_the_commands_of_the_page_end_the_warning(newest_or_real: Make, tmp_path
 @pytest.mark.runs(PAGE, LIST, DELETE)
 @pytest.mark.usefixtures("each_shell")
 def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
-    newest_or_real: Make, tmp_path: Path
-) -> None:
+    newest_or_real, tmp_path
+):
     sandbox = form_cluster(newest_or_real(2))
     put(sandbox, FIRST, "/a%2Fb?q=1")
     files = dict(paths_by_pod(sandbox, "a/b"))
     former, member = (f"_local/purge-mem3-{'0' * 32}-{digit * 32}" for digit in "12")
 
-    def local_ids(pod: str) -> set[str]:
+    def local_ids(pod):
         return {row["id"] for row in ask(sandbox, pod, f"{files[pod]}/_local_docs")["rows"]}
 
     for pod, path in files.items():

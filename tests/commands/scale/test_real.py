@@ -8,7 +8,6 @@ import itertools
 import re
 import threading
 import time
-from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -17,8 +16,7 @@ import requests
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run, start
-from tests.support.setups.nodes import Make, ask, put, send_request
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, put, send_request
 from tests.support.setups.updates import updating
 from tests.support.waiting import wait_until
 
@@ -34,13 +32,13 @@ RETRY_SECONDS = 5
 FAILED_PUSH = re.compile(r"mem3_sync shards/\S+ \S+@255\.255\.255\.255 (?!\{pending_changes).*")
 
 
-def create(sandbox: Sandbox, database: str, query: str) -> None:
+def create(sandbox, database, query):
     put(sandbox, FIRST, f"/{database}?{query}")
     documents = [{"_id": f"d{number}", "text": "x" * 500} for number in range(BULK)]
     ask(sandbox, FIRST, f"/{database}/_bulk_docs", "POST", {"docs": documents})
 
 
-def start_replications(sandbox: Sandbox) -> None:
+def start_replications(sandbox):
     """Each job replicates one document, which has its name, from ``inbox`` to ``outbox``."""
     host, port = sandbox.address(FIRST)
     credentials = {"username": sandbox.deployment.user, "password": sandbox.deployment.password}
@@ -52,8 +50,8 @@ def start_replications(sandbox: Sandbox) -> None:
         put(sandbox, FIRST, f"/_replicator/{job}", {**ends, "continuous": True, "doc_ids": [job]})
 
 
-def assert_replications_run(sandbox: Sandbox) -> None:
-    def revision(path: str) -> str | None:
+def assert_replications_run(sandbox):
+    def revision(path):
         return send_request(sandbox, FIRST, path).headers.get("ETag")
 
     for job in JOBS:
@@ -70,11 +68,11 @@ def assert_replications_run(sandbox: Sandbox) -> None:
 
 
 @contextmanager
-def writing_client(sandbox: Sandbox, database: str) -> Iterator[None]:
+def writing_client(sandbox, database):
     """Writes through the first pod. Afterwards, each pod must have all acknowledged writes."""
     acknowledged, over = set[str](), threading.Event()
 
-    def write() -> None:
+    def write():
         for name in (f"new-{number}" for number in itertools.count()):
             with suppress(requests.RequestException):
                 if send_request(sandbox, FIRST, f"/{database}/{name}", "PUT", {}).ok:
@@ -98,18 +96,18 @@ def writing_client(sandbox: Sandbox, database: str) -> Iterator[None]:
         assert acknowledged <= {row["id"] for row in rows}
 
 
-def failed_pushes(sandbox: Sandbox) -> list[str]:
+def failed_pushes(sandbox):
     logs = (node.read_log() for node in sandbox.nodes.values() if isinstance(node, RealNode))
     return [line for log in logs for line in FAILED_PUSH.findall(log)]
 
 
-def assert_no_push_is_repeated(sandbox: Sandbox) -> None:
+def assert_no_push_is_repeated(sandbox):
     before = failed_pushes(sandbox)
     time.sleep(RETRY_SECONDS + 2)
     assert failed_pushes(sandbox) == before
 
 
-def copies(sandbox: Sandbox) -> set[tuple[str, str]]:
+def copies(sandbox):
     """Returns the node name and the path of each copy that the shard maps name."""
     rows = ask(sandbox, FIRST, "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
     return {
@@ -120,7 +118,7 @@ def copies(sandbox: Sandbox) -> set[tuple[str, str]]:
     }
 
 
-def files(sandbox: Sandbox) -> set[tuple[str, str]]:
+def files(sandbox):
     return {
         (sandbox.nodes[pod].name, path)
         for pod in sandbox.pods
@@ -129,12 +127,12 @@ def files(sandbox: Sandbox) -> set[tuple[str, str]]:
     }
 
 
-def run_to_end(sandbox: Sandbox, *words: str) -> None:
+def run_to_end(sandbox, *words):
     ended = start(sandbox, *words).wait(900)
     ended.expect(0)
 
 
-def run_and_kill(sandbox: Sandbox, *words: str, placeholder: str) -> None:
+def run_and_kill(sandbox, *words, placeholder):
     """Kills the command while a shard map of ``orders`` names this kind of placeholder."""
     process = start(sandbox, *words)
     wait_until(lambda: f"'{placeholder}" in str(ask(sandbox, FIRST, "/orders/_shards")))
@@ -142,7 +140,7 @@ def run_and_kill(sandbox: Sandbox, *words: str, placeholder: str) -> None:
     process.wait()
 
 
-def test_up_and_down_with_a_kill(real_sandbox: Make) -> None:
+def test_up_and_down_with_a_kill(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     create(sandbox, "orders", "q=4")
     start_replications(sandbox)
@@ -162,7 +160,7 @@ def test_up_and_down_with_a_kill(real_sandbox: Make) -> None:
     assert run(sandbox, "check").code == 0
 
 
-def test_one_node_becomes_three(real_sandbox: Make) -> None:
+def test_one_node_becomes_three(real_sandbox):
     """Each range gets more copies. The new nodes choose their replications before the old one."""
     sandbox = form_cluster(real_sandbox(1))
     create(sandbox, "orders", "q=2")
@@ -178,7 +176,7 @@ def test_one_node_becomes_three(real_sandbox: Make) -> None:
     assert_no_push_is_repeated(sandbox)
 
 
-def test_a_killed_drain_of_single_copies_and_of_replications(real_sandbox: Make) -> None:
+def test_a_killed_drain_of_single_copies_and_of_replications(real_sandbox):
     """The range with the quorum's placeholder has one copy, which can push to no other node."""
     sandbox = form_cluster(real_sandbox(4))
     create(sandbox, "orders", "q=4&n=1")
@@ -207,7 +205,7 @@ def test_a_killed_drain_of_single_copies_and_of_replications(real_sandbox: Make)
     assert_replications_run(sandbox)
 
 
-def test_three_nodes_become_one(real_sandbox: Make) -> None:
+def test_three_nodes_become_one(real_sandbox):
     """Surplus copies are dropped, also after a kill. A replication without a document is named."""
     sandbox = form_cluster(real_sandbox(3))
     create(sandbox, "orders", "q=2")
@@ -238,7 +236,7 @@ def test_three_nodes_become_one(real_sandbox: Make) -> None:
     assert run(sandbox, "check", "--allow-one-copy").code == 0
 
 
-def test_a_copy_with_the_design_document_is_indexed_at_once(real_sandbox: Make) -> None:
+def test_a_copy_with_the_design_document_is_indexed_at_once(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     for number in range(4):
         create(sandbox, f"db{number}", "q=1")
@@ -253,7 +251,7 @@ def test_a_copy_with_the_design_document_is_indexed_at_once(real_sandbox: Make) 
         assert ask(sandbox, "couchdb-3", view)["total_rows"] == BULK
 
 
-def test_small_copies_are_indexed_before_they_are_named(real_sandbox: Make) -> None:
+def test_small_copies_are_indexed_before_they_are_named(real_sandbox):
     """Most lack the design document. A read through the new node usually gets its own copies."""
     sandbox, view = form_cluster(real_sandbox(3)), "/small/_design/by/_view/all"
     put(sandbox, FIRST, "/small?q=8")
@@ -276,7 +274,7 @@ def test_small_copies_are_indexed_before_they_are_named(real_sandbox: Make) -> N
     assert min(seconds_left, default=65) > 10, "it has waited for CouchDB's back-off"
 
 
-def test_the_purge_limit_of_a_database_that_moves_in_part(real_sandbox: Make) -> None:
+def test_the_purge_limit_of_a_database_that_moves_in_part(real_sandbox):
     """The last range gets a placeholder, so CouchDB applies the limit without confirming it.
     The first range gets no write that saves the limit, so each restart could lose it."""
     sandbox, path = form_cluster(real_sandbox(4)), "/partial/_purged_infos_limit"

@@ -15,7 +15,6 @@ import pytest
 
 from tests.support.histories.moving import BEFORE_SHARD_FILE, WITHOUT_VIEW_COMPACTION, History
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make
 from tests.support.setups.pod_exec import STDIN
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
@@ -25,11 +24,11 @@ KILLED = -signal.SIGKILL
 
 
 @pytest.fixture
-def make_nodes(real_sandbox: Make) -> Make:
+def make_nodes(real_sandbox):
     return partial(real_sandbox, ini=WITHOUT_VIEW_COMPACTION)
 
 
-def assert_sound(history: History) -> None:
+def assert_sound(history):
     assert history.find_faults() == []
     assert history.leftovers() == []
     run(history.sandbox, "check", "--all-copies", "--wait").expect(0)
@@ -46,7 +45,7 @@ each_way = pytest.mark.parametrize(
 
 
 @each_way
-def test_one_node_becomes_three(make_nodes: Make, purges: bool, option: tuple[str, ...]) -> None:
+def test_one_node_becomes_three(make_nodes, purges, option):
     history = History(make_nodes(1), q=1, purges=purges, patches=AUDIT)
     history.add_old_documents()
     with history.busy():
@@ -56,9 +55,7 @@ def test_one_node_becomes_three(make_nodes: Make, purges: bool, option: tuple[st
 
 
 @each_way
-def test_three_nodes_become_four_and_three_again(
-    make_nodes: Make, purges: bool, option: tuple[str, ...]
-) -> None:
+def test_three_nodes_become_four_and_three_again(make_nodes, purges, option):
     history = History(make_nodes(3), q=2, purges=purges, patches=AUDIT)
     with history.busy():
         ended = history.move("scale", "--replicas=4", *option)
@@ -71,7 +68,7 @@ def test_three_nodes_become_four_and_three_again(
 
 
 @each_way
-def test_an_only_copy_moves_twice(make_nodes: Make, purges: bool, option: tuple[str, ...]) -> None:
+def test_an_only_copy_moves_twice(make_nodes, purges, option):
     """No other copy can make up for a document that a move has lost."""
     history = History(make_nodes(4), q=1, purges=purges, n=1, patches=AUDIT)
     with history.busy():
@@ -84,9 +81,7 @@ def test_an_only_copy_moves_twice(make_nodes: Make, purges: bool, option: tuple[
 
 
 @pytest.mark.parametrize("n", [1, 3])
-def test_a_run_with_purges_is_killed_around_the_edit_of_the_shard_map(
-    make_nodes: Make, n: int
-) -> None:
+def test_a_run_with_purges_is_killed_around_the_edit_of_the_shard_map(make_nodes, n):
     history = History(make_nodes(4), q=1, purges=True, n=n)
     history.add_old_documents()
     words = "drain", f"--pod={min(history.owners())}"
@@ -103,7 +98,7 @@ def test_a_run_with_purges_is_killed_around_the_edit_of_the_shard_map(
     assert_sound(history)
 
 
-def test_the_copy_that_remembers_the_most_purges_loses_its_volume(make_nodes: Make) -> None:
+def test_the_copy_that_remembers_the_most_purges_loses_its_volume(make_nodes):
     """The other copies have forgotten these purges, so they would have applied them again."""
     history = History(make_nodes(4), q=1, purges=True)
     sandbox, (keeper, source, _) = history.sandbox, sorted(history.owners())
@@ -131,9 +126,7 @@ def test_the_copy_that_remembers_the_most_purges_loses_its_volume(make_nodes: Ma
         ("die_after_checkpoints", False),
     ],
 )
-def test_a_run_is_killed_during_a_seed_and_after_it(
-    make_nodes: Make, kill: str, copies_files_again: bool
-) -> None:
+def test_a_run_is_killed_during_a_seed_and_after_it(make_nodes, kill, copies_files_again):
     history = History(make_nodes(2), q=1, purges=False, patches=AUDIT)
     history.add_old_documents()
     words = "scale", "--replicas=3"
@@ -155,7 +148,7 @@ def test_a_run_is_killed_during_a_seed_and_after_it(
 # --- planted faults ---
 
 
-def test_a_kept_uuid_is_found(make_nodes: Make) -> None:
+def test_a_kept_uuid_is_found(make_nodes):
     """With busy clients, the move itself would not end, and so show nothing."""
     history = History(make_nodes(1), q=1, patches="keep_uuid", purges=False)
     history.start("scale", "--replicas=3", "--copy-files").wait()  # its last check can fail, too
@@ -163,16 +156,16 @@ def test_a_kept_uuid_is_found(make_nodes: Make) -> None:
     assert "wrong revisions of new-" in str(history.find_faults(seconds=30))
 
 
-def test_a_checkpoint_that_is_too_high_is_found(make_nodes: Make) -> None:
+def test_a_checkpoint_that_is_too_high_is_found(make_nodes):
     history = History(make_nodes(1), q=1, patches="claim_present_seq", purges=False)
     history.move("scale", "--replicas=2", "--copy-files")
     assert "wrong revisions of new-" in str(history.find_faults(seconds=15))
 
 
-def test_a_peers_checkpoint_that_is_too_high_is_found(make_nodes: Make) -> None:
+def test_a_peers_checkpoint_that_is_too_high_is_found(make_nodes):
     history = History(make_nodes(2), q=1, patches=AUDIT, purges=False)
 
-    def seed(patches: str) -> None:
+    def seed(patches):
         """Before the seed ends, the peer has sent the source more than the copy contains."""
         process = history.start("scale", "--replicas=3", "--copy-files", patches=patches)
         history.sandbox.api.exec.at(
@@ -186,7 +179,7 @@ def test_a_peers_checkpoint_that_is_too_high_is_found(make_nodes: Make) -> None:
         seed("die_after_checkpoints claim_present_peers")
 
 
-def test_an_index_that_is_newer_than_its_file_is_found(make_nodes: Make) -> None:
+def test_an_index_that_is_newer_than_its_file_is_found(make_nodes):
     history = History(make_nodes(1), q=1, patches="copy_indexes_last", purges=False)
     history.move("scale", "--replicas=2", "--copy-files")
     history.clients.burst()  # the index skips these changes, because it is beyond their sequences

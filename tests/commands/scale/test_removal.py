@@ -9,10 +9,9 @@ from collections.abc import Callable
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.nodes import (
-    Make,
     ask,
     assert_ready,
     create_database_on,
@@ -39,66 +38,66 @@ UNREAD = "--remove-unread=couchdb-3"
 # --- what couchdb-3 can be ---
 
 
-def empty(sandbox: Sandbox) -> None:
+def empty(sandbox):
     sandbox.scale(4)
     put_claim(sandbox, "couchdb-3")
 
 
-def empty_member(sandbox: Sandbox) -> None:
+def empty_member(sandbox):
     empty(sandbox)
     form_cluster(sandbox)
 
 
-def with_own_database(sandbox: Sandbox) -> None:
+def with_own_database(sandbox):
     empty(sandbox)
     put(sandbox, "couchdb-3", "/own")
     put(sandbox, "couchdb-3", "/own/only-here", {})
 
 
-def stopped(sandbox: Sandbox) -> None:
+def stopped(sandbox):
     empty(sandbox)
     stop_pods(sandbox, "couchdb-3")
 
 
-def stopped_member(sandbox: Sandbox) -> None:
+def stopped_member(sandbox):
     empty_member(sandbox)
     stop_pods(sandbox, "couchdb-3")
 
 
-def without_claim(sandbox: Sandbox) -> None:
+def without_claim(sandbox):
     add_pending_pods(sandbox, 4)
 
 
-def seed_without_claim(sandbox: Sandbox) -> None:
+def seed_without_claim(sandbox):
     without_claim(sandbox)
     put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}", {})
 
 
-def with_pending_claim(sandbox: Sandbox) -> None:
+def with_pending_claim(sandbox):
     without_claim(sandbox)
     put_claim(sandbox, "couchdb-3", "Pending")
 
 
-def waiting_for_a_snapshot(sandbox: Sandbox) -> None:
+def waiting_for_a_snapshot(sandbox):
     without_claim(sandbox)
     put_claim(sandbox, "couchdb-3", "Pending", dataSource={"name": "snapshot"})
 
 
-def waiting_for_a_volume(sandbox: Sandbox) -> None:
+def waiting_for_a_volume(sandbox):
     without_claim(sandbox)
     put_claim(sandbox, "couchdb-3", "Pending", volumeName="old")
 
 
-def silent_with_address(sandbox: Sandbox) -> None:
+def silent_with_address(sandbox):
     sandbox.scale(4, running=False)
 
 
-def pvcs_forbidden(sandbox: Sandbox) -> None:
+def pvcs_forbidden(sandbox):
     without_claim(sandbox)
     sandbox.api.forbid("list", "persistentvolumeclaims")
 
 
-def data_not_on_the_claim(sandbox: Sandbox) -> None:
+def data_not_on_the_claim(sandbox):
     without_claim(sandbox)
     sandbox.edit_statefulset("spec", volumeClaimTemplates=[{"metadata": {"name": "logs"}}])
 
@@ -117,9 +116,7 @@ Prepare = Callable[[Sandbox], None]
     ],
 )
 @pytest.mark.slow
-def test_pods_that_need_no_drain(
-    make_sandbox: Make, prepare: Prepare, steps: list[str], names_claim: bool
-) -> None:
+def test_pods_that_need_no_drain(make_sandbox, prepare, steps, names_claim):
     sandbox = with_data(make_sandbox, 3)
     prepare(sandbox)
     ended = run(sandbox, *BEFORE)
@@ -145,7 +142,7 @@ def test_pods_that_need_no_drain(
     ],
 )
 @pytest.mark.in_ci
-def test_pods_that_go_only_with_the_option(make_sandbox: Make, prepare: Prepare, code: int) -> None:
+def test_pods_that_go_only_with_the_option(make_sandbox, prepare, code):
     sandbox = form_cluster(make_sandbox(3))
     prepare(sandbox)
     refused = run(sandbox, "scale", "--replicas=3", "--timeout=3s")
@@ -161,16 +158,16 @@ def test_pods_that_go_only_with_the_option(make_sandbox: Make, prepare: Prepare,
     assert_ready(sandbox)
 
 
-def test_pods_of_a_cluster_that_was_never_formed(make_sandbox: Make) -> None:
+def test_pods_of_a_cluster_that_was_never_formed(make_sandbox):
     ended = run(make_sandbox(5), *BEFORE)
     ended.expect(0, changed=set())
 
 
-def test_one_lost_answer_does_not_make_a_pod_empty(make_sandbox: Make) -> None:
+def test_one_lost_answer_does_not_make_a_pod_empty(make_sandbox):
     sandbox, resets, has_lease = with_data(make_sandbox, 3), [Wire(reset=True)], [False]
     with_own_database(sandbox)
 
-    def answer(pod: str, request: Request) -> Wire | None:
+    def answer(pod, request):
         has_lease[0] |= request.path.endswith("/couchdiscover/moving")
         return resets.pop() if pod == "couchdb-3" and has_lease[0] and resets else None
 
@@ -179,7 +176,7 @@ def test_one_lost_answer_does_not_make_a_pod_empty(make_sandbox: Make) -> None:
     assert resets == []
 
 
-def test_nothing_is_known_while_a_pod_that_stays_is_down(make_sandbox: Make) -> None:
+def test_nothing_is_known_while_a_pod_that_stays_is_down(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     empty(sandbox)
     stop_pods(sandbox, "couchdb-1")
@@ -187,7 +184,7 @@ def test_nothing_is_known_while_a_pod_that_stays_is_down(make_sandbox: Make) -> 
     ended.expect(4, "couchdb-1")
 
 
-def test_a_node_that_has_lost_its_volume_cannot_tell_who_has_data(make_sandbox: Make) -> None:
+def test_a_node_that_has_lost_its_volume_cannot_tell_who_has_data(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     sandbox.lose_volume("couchdb-0")
@@ -195,7 +192,7 @@ def test_a_node_that_has_lost_its_volume_cannot_tell_who_has_data(make_sandbox: 
     ended.expect(4, "they could have data")
 
 
-def test_pods_that_a_fixed_size_hides(make_sandbox: Make) -> None:
+def test_pods_that_a_fixed_size_hides(make_sandbox):
     assert run(with_data(make_sandbox, 4), *BEFORE, "--size=3").code == 2
 
 
@@ -203,7 +200,7 @@ def test_pods_that_a_fixed_size_hides(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox: Make) -> None:
+def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox):
     """`helm upgrade --reuse-values` keeps the value for later scale-downs."""
     sandbox = with_data(make_sandbox, 4)
     ended = run(sandbox, "scale", "--replicas=3", UNREAD)
@@ -213,7 +210,7 @@ def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox: Ma
 
 
 @pytest.mark.slow
-def test_a_member_with_data_is_gone_for_good(make_sandbox: Make) -> None:
+def test_a_member_with_data_is_gone_for_good(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     stop_pods(sandbox, "couchdb-3")
     ended = run(sandbox, "scale", "--replicas=3", UNREAD)
@@ -225,7 +222,7 @@ def test_a_member_with_data_is_gone_for_good(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox: Make) -> None:
+def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     put(sandbox, "couchdb-0", "/single?n=1&q=4")
     stop_pods(sandbox, "couchdb-3")
@@ -236,7 +233,7 @@ def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox: Make) 
 
 
 @pytest.mark.slow
-def test_one_pod_has_data_and_one_never_started(make_sandbox: Make) -> None:
+def test_one_pod_has_data_and_one_never_started(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     add_pending_pods(sandbox, 5)
     assert "unused PVCs: data-couchdb-3." in run(sandbox, *BEFORE).last_line
@@ -248,13 +245,11 @@ def test_one_pod_has_data_and_one_never_started(make_sandbox: Make) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("then", "code"), [("answers", 6), ("stops", 4)])
 @pytest.mark.in_ci
-def test_a_pod_starts_during_the_drain_and_gets_a_database(
-    make_sandbox: Make, then: str, code: int
-) -> None:
+def test_a_pod_starts_during_the_drain_and_gets_a_database(make_sandbox, then, code):
     sandbox = with_data(make_sandbox, 4)
     add_pending_pods(sandbox, 5)
 
-    def start_and_write() -> None:
+    def start_and_write():
         put_claim(sandbox, "couchdb-4")
         start_pod(sandbox, "couchdb-4")
         sandbox.ask("couchdb-4", "PUT", "/own")
@@ -269,7 +264,7 @@ def test_a_pod_starts_during_the_drain_and_gets_a_database(
 
 @pytest.mark.slow
 @pytest.mark.moves
-def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Make) -> None:
+def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real):
     """couchdb-3 has started with a seed list that ends with couchdb-4. Then clients have created a
     database."""
     sandbox = form_cluster(newest_or_real(4))
@@ -287,7 +282,7 @@ def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real: Ma
 
 
 @pytest.mark.slow
-def test_a_drained_pod_has_returned_with_its_old_volume(make_sandbox: Make) -> None:
+def test_a_drained_pod_has_returned_with_its_old_volume(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     assert run(sandbox, "scale", "--replicas=3").code == 0
     sandbox.scale_with_claims(4)
@@ -300,7 +295,7 @@ def test_a_drained_pod_has_returned_with_its_old_volume(make_sandbox: Make) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "split"), [(1, "failed"), (2100, "completed")])
-def test_late_writes_are_saved(make_sandbox: Make, count: int, split: str) -> None:
+def test_late_writes_are_saved(make_sandbox, count, split):
     """The second run stands for one that was stopped before it had verified the old files."""
     sandbox = with_data(make_sandbox, 4)
     assert run(sandbox, "drain", "--replicas=3").code == 0
@@ -314,9 +309,7 @@ def test_late_writes_are_saved(make_sandbox: Make, count: int, split: str) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("late_writes", "code"), [(0, 0), (1, 3)])
-def test_an_old_file_of_a_database_that_was_created_again(
-    make_sandbox: Make, late_writes: int, code: int
-) -> None:
+def test_an_old_file_of_a_database_that_was_created_again(make_sandbox, late_writes, code):
     sandbox = with_data(make_sandbox, 4)
     assert run(sandbox, "drain", "--replicas=3").code == 0
     ask(sandbox, "couchdb-0", "/orders", "DELETE")
@@ -326,7 +319,7 @@ def test_an_old_file_of_a_database_that_was_created_again(
     assert run(sandbox, *BEFORE).code == code
 
 
-def test_no_pod_goes_unread_if_its_pvc_goes_with_it(make_sandbox: Make) -> None:
+def test_no_pod_goes_unread_if_its_pvc_goes_with_it(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     with_own_database(sandbox)
     sandbox.edit_statefulset("spec", persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"})
@@ -339,8 +332,8 @@ def test_no_pod_goes_unread_if_its_pvc_goes_with_it(make_sandbox: Make) -> None:
 @pytest.mark.parametrize("is_member", [True, False])
 @pytest.mark.parametrize(("copies", "refused", "allowed"), [(1, 3, 3), (2, 6, 0), (3, 0, 0)])
 def test_shard_maps_decide_what_an_unread_pod_takes_with_it(
-    make_sandbox: Make, is_member: bool, copies: int, refused: int, allowed: int
-) -> None:
+    make_sandbox, is_member, copies, refused, allowed
+):
     sandbox = form_cluster(make_sandbox(4))
     names = [sandbox.nodes[pod].name for pod in sandbox.pods[-copies:]]
     database = create_database_on(sandbox, {*names})
@@ -359,7 +352,7 @@ def test_shard_maps_decide_what_an_unread_pod_takes_with_it(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("copies", ["3", "2"])
-def test_a_drained_pod_that_stays_counts(make_sandbox: Make, copies: str) -> None:
+def test_a_drained_pod_that_stays_counts(make_sandbox, copies):
     sandbox = make_cluster(make_sandbox, 4)
     assert run(sandbox, "drain", "--pod=couchdb-1").code == 0
     configure(sandbox, sandbox.pods, "cluster/n", copies)
@@ -368,7 +361,7 @@ def test_a_drained_pod_that_stays_counts(make_sandbox: Make, copies: str) -> Non
     assert layout(sandbox, "orders") == [[0, 1, 2]] * 2, ended.last_line
 
 
-def test_an_unread_pod_may_leave_fewer_nodes_than_copies(make_sandbox: Make) -> None:
+def test_an_unread_pod_may_leave_fewer_nodes_than_copies(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     run(sandbox, "scale", "--replicas=2").expect(6, "too few nodes")
     sandbox.stop("couchdb-2")
@@ -376,7 +369,7 @@ def test_an_unread_pod_may_leave_fewer_nodes_than_copies(make_sandbox: Make) -> 
 
 
 @pytest.mark.slow
-def test_a_dry_run_may_observe_different_pods_several_times(make_sandbox: Make) -> None:
+def test_a_dry_run_may_observe_different_pods_several_times(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", "--pod=couchdb-3").expect(0)
     add_pending_pods(sandbox, 5)

@@ -18,10 +18,8 @@ from tests.support.histories.limits import said
 from tests.support.histories.scaling.actions import OLD_FILE
 from tests.support.pages.old_files import OldFile
 from tests.support.pages.pasting import paste
-from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, put, send_request
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, put, send_request
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
@@ -42,19 +40,19 @@ NOTE = {"content_type": "text/plain", "data": "aGVsbG8="}
 Row = dict[str, Any]
 
 
-def installed(make: Make, nodes: int) -> Sandbox:
+def installed(make, nodes):
     sandbox = make(nodes)
     run(sandbox, *LAST_HOOK).expect(0)
     put(sandbox, FIRST, "/app")
     return sandbox
 
 
-def add(sandbox: Sandbox, prefix: str, size: int = 0) -> list[Row]:
+def add(sandbox, prefix, size=0):
     documents = [{"_id": f"{prefix}{n}", "text": secrets.token_hex(size)} for n in range(8)]
     return list(ask(sandbox, FIRST, "/app/_bulk_docs", "POST", {"docs": documents}))
 
 
-def wear_and_delete(sandbox: Sandbox, rows: list[Row]) -> None:
+def wear_and_delete(sandbox, rows):
     """Deletes documents after 1,100 updates. These come in hundreds, as by replication."""
     for row in rows:
         revision = row["rev"]
@@ -69,12 +67,12 @@ def wear_and_delete(sandbox: Sandbox, rows: list[Row]) -> None:
     assert readable(sandbox, rows) == []
 
 
-def readable(sandbox: Sandbox, rows: list[Row]) -> list[Row]:
+def readable(sandbox, rows):
     time.sleep(PUSH_SECONDS)
     return [row for row in rows if send_request(sandbox, FIRST, f"/app/{row['id']}?r=3").ok]
 
 
-def write_late(sandbox: Sandbox, document: Row) -> list[Row]:
+def write_late(sandbox, document):
     """Writes to each old file of the drained pods. Its node stops before it has pushed that."""
     rows = []
     for pod in sandbox.pods[3:]:
@@ -92,7 +90,7 @@ def write_late(sandbox: Sandbox, document: Row) -> list[Row]:
     return rows
 
 
-def follow_the_page(sandbox: Sandbox, refusal: Result, user: str = "") -> None:
+def follow_the_page(sandbox, refusal, user=""):
     """Runs the commands of "Old files" for each warning. Only a ``user`` saves documents."""
     files = OLD_FILE.findall(said(refusal))
     assert files
@@ -104,7 +102,7 @@ def follow_the_page(sandbox: Sandbox, refusal: Result, user: str = "") -> None:
         assert paste(sandbox, commands).out.endswith('{"ok":true}\n')
 
 
-def test_pods_that_return_together_join_before_they_are_ready(real_sandbox: Make) -> None:
+def test_pods_that_return_together_join_before_they_are_ready(real_sandbox):
     sandbox = installed(real_sandbox, 3)
     sandbox.scale(5)
     run(sandbox, *LAST_HOOK, "--no-rebalance").expect(0)
@@ -120,7 +118,7 @@ def test_pods_that_return_together_join_before_they_are_ready(real_sandbox: Make
         assert ask(sandbox, pod, "/new/first")["_id"] == "first"
 
 
-def test_a_repeated_drain_saves_late_writes_and_nothing_deleted(real_sandbox: Make) -> None:
+def test_a_repeated_drain_saves_late_writes_and_nothing_deleted(real_sandbox):
     sandbox = installed(real_sandbox, 3)
     add(sandbox, "ballast", 200_000)
     sandbox.scale(6)
@@ -138,7 +136,7 @@ def test_a_repeated_drain_saves_late_writes_and_nothing_deleted(real_sandbox: Ma
     assert readable(sandbox, deleted + late) == []
 
 
-def test_the_way_out_for_a_late_write_that_only_its_author_may_save(real_sandbox: Make) -> None:
+def test_the_way_out_for_a_late_write_that_only_its_author_may_save(real_sandbox):
     sandbox = installed(real_sandbox, 4)
     add(sandbox, "early")
     put(sandbox, FIRST, "/_users/org.couchdb.user:ann", ANN)
@@ -154,7 +152,7 @@ def test_the_way_out_for_a_late_write_that_only_its_author_may_save(real_sandbox
         assert send_request(sandbox, FIRST, f"/app/{row['id']}/note").text == "hello"
 
 
-def test_one_pass_opens_the_way_back_after_a_scale_up(real_sandbox: Make) -> None:
+def test_one_pass_opens_the_way_back_after_a_scale_up(real_sandbox):
     sandbox = installed(real_sandbox, 3)
     kept, deleted = add(sandbox, "ballast", 200_000), add(sandbox, "busy")
     run(sandbox, "scale", "--replicas=5").expect(0)
@@ -165,7 +163,7 @@ def test_one_pass_opens_the_way_back_after_a_scale_up(real_sandbox: Make) -> Non
     assert readable(sandbox, kept + deleted) == kept
 
 
-def test_replications_without_a_document_start_after_the_scale_down(real_sandbox: Make) -> None:
+def test_replications_without_a_document_start_after_the_scale_down(real_sandbox):
     """Through whichever pod they are started, CouchDB also gives them to the drained node."""
     sandbox = form_cluster(real_sandbox(2))
     put(sandbox, FIRST, "/orders?q=1")
@@ -174,7 +172,7 @@ def test_replications_without_a_document_start_after_the_scale_down(real_sandbox
     login = {"username": sandbox.deployment.user, "password": sandbox.deployment.password}
     send = partial(ask, sandbox, FIRST)
 
-    def start_replications() -> None:
+    def start_replications():
         for name in map(str, range(8)):
             end = {"url": url, "auth": {"basic": login}, "headers": {"X-Number": name}}
             job = {"source": end, "target": end, "continuous": True, "doc_ids": [name]}

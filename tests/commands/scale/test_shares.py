@@ -10,12 +10,10 @@ from functools import partial
 import pytest
 
 from couchdiscover.couch.records import SHARE_RECORD
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.checks.guard import run_and_kill
-from tests.support.running.processes import Result
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.nodes import (
-    Make,
     ask,
     create_large_database,
     fail_requests,
@@ -23,7 +21,6 @@ from tests.support.setups.nodes import (
     put,
     remove_member,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import add_data, fail_a_split, put_claim
 from tests.support.setups.situations import configure, pass_time, set_zones
 
@@ -31,7 +28,7 @@ BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
 BALANCING = "Balancing the data"
 
 
-def installed(make: Make, nodes: int, **options: object) -> Sandbox:
+def installed(make, nodes, **options):
     """As our chart does it. Then a client creates a database."""
     sandbox = make(nodes, **options)
     run(sandbox, *AFTER).expect(0)
@@ -41,37 +38,37 @@ def installed(make: Make, nodes: int, **options: object) -> Sandbox:
     return sandbox
 
 
-def upgrade(sandbox: Sandbox, replicas: int, *options: str) -> Result:
+def upgrade(sandbox, replicas, *options):
     run(sandbox, *BEFORE, f"--replicas={replicas}", *options).expect(0)
     sandbox.scale_with_claims(replicas)
     return run(sandbox, *AFTER).expect(0)
 
 
-def owners(sandbox: Sandbox) -> list[list[str]]:
+def owners(sandbox):
     return [*ask(sandbox, "couchdb-0", "/orders/_shards")["shards"].values()]
 
 
-def copies_on(sandbox: Sandbox, pod: str) -> int:
+def copies_on(sandbox, pod):
     return sum(sandbox.nodes[pod].name in names for names in owners(sandbox))
 
 
-def edit_member(sandbox: Sandbox, pod: str, **fields: object) -> None:
+def edit_member(sandbox, pod, **fields):
     path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
     put(sandbox, "couchdb-0", path, ask(sandbox, "couchdb-0", path) | fields)
     pass_time(sandbox)
 
 
-def refuse_writes(sandbox: Sandbox, path: str, *, after: int) -> None:
+def refuse_writes(sandbox, path, *, after):
     writes = itertools.count()
 
-    def refuse(_: str, request: Request) -> Response | None:
+    def refuse(_, request):
         is_refused = request.is_write and path in request.path and next(writes) >= after
         return Response(500, {"error": "error", "reason": "of the test"}) if is_refused else None
 
     intercept(sandbox, refuse)
 
 
-def is_idle(sandbox: Sandbox) -> bool:
+def is_idle(sandbox):
     return BALANCING not in run(sandbox, *AFTER).expect(0).err
 
 
@@ -81,7 +78,7 @@ def is_idle(sandbox: Sandbox) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("pvc", ["old", "new"])
 @pytest.mark.parametrize("down", ["hooks", "drain", "no last hook"])
-def test_share_after_down_and_up(make_sandbox: Make, down: str, pvc: str) -> None:
+def test_share_after_down_and_up(make_sandbox, down, pvc):
     sandbox = installed(make_sandbox, 5)
     words = ("drain",) if down == "drain" else BEFORE
     run(sandbox, *words, "--replicas=4").expect(0)
@@ -103,7 +100,7 @@ def test_share_after_down_and_up(make_sandbox: Make, down: str, pvc: str) -> Non
 
 
 @pytest.mark.slow
-def test_share_after_a_pod_was_removed_unread(make_sandbox: Make) -> None:
+def test_share_after_a_pod_was_removed_unread(make_sandbox):
     sandbox = installed(make_sandbox, 5)
     sandbox.stop("couchdb-4")
     pass_time(sandbox)
@@ -112,7 +109,7 @@ def test_share_after_a_pod_was_removed_unread(make_sandbox: Make) -> None:
     assert copies_on(sandbox, "couchdb-4")
 
 
-def without_a_drain(make: Make) -> Sandbox:
+def without_a_drain(make):
     """The pod goes without hooks, and the member is deleted, as CouchDB's manual has it."""
     sandbox = installed(make, 5)
     gone = sandbox.nodes["couchdb-4"].name
@@ -124,7 +121,7 @@ def without_a_drain(make: Make) -> Sandbox:
 
 
 @pytest.mark.slow
-def test_share_after_a_scale_down_without_a_drain(make_sandbox: Make) -> None:
+def test_share_after_a_scale_down_without_a_drain(make_sandbox):
     sandbox = without_a_drain(make_sandbox)
     run(sandbox, "rebalance").expect(0)
     upgrade(sandbox, 5, "--reuse-claims")
@@ -132,7 +129,7 @@ def test_share_after_a_scale_down_without_a_drain(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_copies_on_a_deleted_member_are_missing(make_sandbox: Make) -> None:
+def test_copies_on_a_deleted_member_are_missing(make_sandbox):
     sandbox = without_a_drain(make_sandbox)
     upgrade(sandbox, 4)
     names = {node.name for node in sandbox.nodes.values()}
@@ -141,7 +138,7 @@ def test_copies_on_a_deleted_member_are_missing(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("by_hand", [False, True])
-def test_share_after_a_cancelled_drain(make_sandbox: Make, by_hand: bool) -> None:
+def test_share_after_a_cancelled_drain(make_sandbox, by_hand):
     sandbox = installed(make_sandbox, 4)
     if by_hand:
         edit_member(sandbox, "couchdb-3", decom=True)
@@ -152,7 +149,7 @@ def test_share_after_a_cancelled_drain(make_sandbox: Make, by_hand: bool) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("at", [1, 2, 12])
-def test_share_after_a_killed_drain(make_sandbox: Make, at: int) -> None:
+def test_share_after_a_killed_drain(make_sandbox, at):
     sandbox = installed(make_sandbox, 4)
     run_and_kill(sandbox, at, "drain", "--replicas=3")
     sandbox.intercept = None
@@ -162,7 +159,7 @@ def test_share_after_a_killed_drain(make_sandbox: Make, at: int) -> None:
 
 
 @pytest.mark.slow
-def test_share_if_a_drain_overtakes_the_last_hook(make_sandbox: Make) -> None:
+def test_share_if_a_drain_overtakes_the_last_hook(make_sandbox):
     """A pod is cordoned while the hook waits for the lease."""
     sandbox = installed(make_sandbox, 3)
     sandbox.scale(4)
@@ -178,7 +175,7 @@ def test_share_if_a_drain_overtakes_the_last_hook(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_share_after_a_database_could_not_move(make_sandbox: Make) -> None:
+def test_share_after_a_database_could_not_move(make_sandbox):
     sandbox = installed(make_sandbox, 3)
     fail_a_split(sandbox, "orders")
     upgrade(sandbox, 4)
@@ -189,7 +186,7 @@ def test_share_after_a_database_could_not_move(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_share_after_a_missing_zone_was_set(make_sandbox: Make) -> None:
+def test_share_after_a_missing_zone_was_set(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     set_zones(sandbox, "abc")
     configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:1,c:1")
@@ -214,7 +211,7 @@ def test_share_after_a_missing_zone_was_set(make_sandbox: Make) -> None:
         pytest.param(SHARE_RECORD, 4, id="before the last record"),
     ],
 )
-def test_share_after_a_failed_hook(make_sandbox: Make, path: str, written: int) -> None:
+def test_share_after_a_failed_hook(make_sandbox, path, written):
     """Clients then create a database, so a new node is not empty any more."""
     sandbox = installed(make_sandbox, 3)
     sandbox.scale(5)
@@ -230,7 +227,7 @@ def test_share_after_a_failed_hook(make_sandbox: Make, path: str, written: int) 
 
 
 @pytest.mark.slow
-def test_share_after_a_restore(make_sandbox: Make) -> None:
+def test_share_after_a_restore(make_sandbox):
     sandbox = installed(make_sandbox, 4)
     sandbox.rename(namespace="restored")
     pass_time(sandbox)
@@ -241,14 +238,14 @@ def test_share_after_a_restore(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_copies_after_a_higher_n(make_sandbox: Make) -> None:
+def test_copies_after_a_higher_n(make_sandbox):
     sandbox = installed(make_sandbox, 5)
     configure(sandbox, sandbox.pods, "cluster/n", "4")
     upgrade(sandbox, 5)
     assert {*map(len, owners(sandbox))} == {4}
 
 
-def with_placement(make: Make, placement: str) -> Sandbox:
+def with_placement(make, placement):
     sandbox = form_cluster(make(4))
     set_zones(sandbox, "aabb")
     configure(sandbox, sandbox.pods, "cluster/placement", placement)
@@ -260,11 +257,11 @@ def with_placement(make: Make, placement: str) -> Sandbox:
 # --- nothing else moves ---
 
 
-def test_idle_with_a_placement_of_two_copies(make_sandbox: Make) -> None:
+def test_idle_with_a_placement_of_two_copies(make_sandbox):
     assert is_idle(with_placement(make_sandbox, "a:1,b:1"))
 
 
-def test_data_that_has_grown_unevenly_is_left_to_rebalance(make_sandbox: Make) -> None:
+def test_data_that_has_grown_unevenly_is_left_to_rebalance(make_sandbox):
     sandbox = installed(make_sandbox, 5)
     for number in range(4):  # CouchDB happens to put them on the same nodes
         sandbox.network.random.seed(0)
@@ -276,7 +273,7 @@ def test_data_that_has_grown_unevenly_is_left_to_rebalance(make_sandbox: Make) -
 
 
 @pytest.mark.slow
-def test_idle_after_scale_has_cancelled_a_drain(make_sandbox: Make) -> None:
+def test_idle_after_scale_has_cancelled_a_drain(make_sandbox):
     sandbox = installed(make_sandbox, 4)
     edit_member(sandbox, "couchdb-3", decom=True)
     assert is_idle(sandbox), "a cordoned node gets no share"
@@ -284,14 +281,14 @@ def test_idle_after_scale_has_cancelled_a_drain(make_sandbox: Make) -> None:
     assert is_idle(sandbox)
 
 
-def test_idle_if_only_a_cordoned_node_could_take_a_copy(make_sandbox: Make) -> None:
+def test_idle_if_only_a_cordoned_node_could_take_a_copy(make_sandbox):
     sandbox = installed(make_sandbox, 4)
     edit_member(sandbox, "couchdb-3", decom=True)
     configure(sandbox, sandbox.pods, "cluster/n", "4")
     assert is_idle(sandbox)
 
 
-def test_idle_if_three_nodes_get_a_lower_n(make_sandbox: Make) -> None:
+def test_idle_if_three_nodes_get_a_lower_n(make_sandbox):
     """They have had their shares without any rebalance."""
     sandbox = installed(make_sandbox, 3)
     configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -299,7 +296,7 @@ def test_idle_if_three_nodes_get_a_lower_n(make_sandbox: Make) -> None:
     assert is_idle(sandbox)
 
 
-def test_idle_if_only_a_database_that_cannot_move_lacks_copies(make_sandbox: Make) -> None:
+def test_idle_if_only_a_database_that_cannot_move_lacks_copies(make_sandbox):
     sandbox = installed(make_sandbox, 4)
     put(sandbox, "couchdb-0", "/notes?q=1&n=1")
     fail_a_split(sandbox, "notes")
@@ -309,7 +306,7 @@ def test_idle_if_only_a_database_that_cannot_move_lacks_copies(make_sandbox: Mak
 # --- the record ---
 
 
-def test_a_record_that_cannot_be_written_is_a_warning(make_sandbox: Make) -> None:
+def test_a_record_that_cannot_be_written_is_a_warning(make_sandbox):
     sandbox = make_sandbox(4)
     refuse_writes(sandbox, SHARE_RECORD, after=3)
     warnings = run(sandbox, *AFTER).expect(0).json["warnings"]
@@ -319,18 +316,18 @@ def test_a_record_that_cannot_be_written_is_a_warning(make_sandbox: Make) -> Non
     assert is_idle(sandbox)
 
 
-def test_a_record_that_cannot_be_read_moves_nothing(make_sandbox: Make) -> None:
+def test_a_record_that_cannot_be_read_moves_nothing(make_sandbox):
     sandbox = installed(make_sandbox, 4)
     intercept(sandbox, fail_requests("couchdb-3", path=SHARE_RECORD))
     assert BALANCING not in run(sandbox, *AFTER, "--timeout=3s").expect(4).err
 
 
-def test_a_dry_run_writes_no_record(make_sandbox: Make) -> None:
+def test_a_dry_run_writes_no_record(make_sandbox):
     run(form_cluster(make_sandbox(4)), *AFTER, "--dry-run").expect(0, written=set())
 
 
 @pytest.mark.slow
-def test_the_record_is_lost_with_its_volume(make_sandbox: Make) -> None:
+def test_the_record_is_lost_with_its_volume(make_sandbox):
     """docs/how-to/helm.md documents this limitation."""
     sandbox = installed(make_sandbox, 4)
     sandbox.lose_volume("couchdb-2")

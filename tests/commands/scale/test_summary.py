@@ -11,12 +11,10 @@ import pytest
 
 from couchdiscover.commands.move.phases import REQUEST_SECONDS
 from tests.cli.test_styles import on_terminal
-from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.move_trouble import dies_when_copies_are_named
 from tests.support.setups.nodes import Make, ask, create_database_on
 from tests.support.setups.places import place
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import add_pending_pods, with_data
 from tests.support.setups.situations import configure
 
@@ -24,14 +22,14 @@ AS_TEXT = "--output=text"
 COLUMNS = 80
 
 
-def copies_by_pod(sandbox: Sandbox) -> Counter[str]:
+def copies_by_pod(sandbox):
     rows = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
     pods = {node.name: pod for pod, node in sandbox.nodes.items()}
     by_node = (row["doc"].get("by_node", {}) for row in rows)
     return Counter(pods[name] for nodes in by_node for name in nodes for _ in nodes[name])
 
 
-def stored_copies(sandbox: Sandbox) -> set[tuple[str, str, str]]:
+def stored_copies(sandbox):
     """Returns the database, node name and range of each copy in the shard maps."""
     rows = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
     return {
@@ -42,11 +40,11 @@ def stored_copies(sandbox: Sandbox) -> set[tuple[str, str, str]]:
     }
 
 
-def targets(ended: Result, kind: str) -> list[str]:
+def targets(ended, kind):
     return [step["target"] for step in ended.json["steps"] if step["step"] == kind]
 
 
-def assert_runs_as_planned(sandbox: Sandbox, command: str, waits: int) -> None:
+def assert_runs_as_planned(sandbox, command, waits):
     """Compares the summary with the real run, which must wait so many times for old requests."""
     planned = run(sandbox, *command.split(), "--dry-run").expect(3, written=set())
     summary, pods = planned.json["summary"], planned.json["summary"]["pods"]
@@ -82,35 +80,35 @@ def test_the_run_does_what_the_summary_says(
 
 
 @pytest.mark.slow
-def test_a_rebalance_restarts_nothing(make_sandbox: Make) -> None:
+def test_a_rebalance_restarts_nothing(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     run(sandbox, "scale", "--replicas=4", "--no-rebalance").expect(0)
     assert_runs_as_planned(sandbox, "rebalance", waits=1)
 
 
 @pytest.mark.slow
-def test_added_copies_need_no_wait(make_sandbox: Make) -> None:
+def test_added_copies_need_no_wait(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[:2]})
     assert_runs_as_planned(sandbox, "rebalance", waits=0)
 
 
 @pytest.mark.slow
-def test_a_range_on_two_leaving_pods_waits_in_two_rounds(make_sandbox: Make) -> None:
+def test_a_range_on_two_leaving_pods_waits_in_two_rounds(make_sandbox):
     sandbox = with_data(make_sandbox, 5)
     create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[3:]})
     assert_runs_as_planned(sandbox, "scale --replicas=3", waits=3)
 
 
 @pytest.mark.slow
-def test_dropped_copies_are_not_copied(make_sandbox: Make) -> None:
+def test_dropped_copies_are_not_copied(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     configure(sandbox, sandbox.pods, "cluster/n", "2")
     assert_runs_as_planned(sandbox, "scale --replicas=2", waits=2)
 
 
 @pytest.mark.slow
-def test_the_summary_includes_the_moves_of_an_interrupted_drain(make_sandbox: Make) -> None:
+def test_the_summary_includes_the_moves_of_an_interrupted_drain(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     dies_when_copies_are_named(sandbox)
     assert run(sandbox, "drain", "--replicas=3", "--timeout=30s").code != 0
@@ -120,7 +118,7 @@ def test_the_summary_includes_the_moves_of_an_interrupted_drain(make_sandbox: Ma
 
 
 @pytest.mark.slow
-def test_the_waits_include_a_slow_readiness_probe(make_sandbox: Make) -> None:
+def test_the_waits_include_a_slow_readiness_probe(make_sandbox):
     sandbox, period, failures = with_data(make_sandbox, 4), 30, 3
     probe = {"periodSeconds": period, "failureThreshold": failures}
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}, **probe})
@@ -129,13 +127,13 @@ def test_the_waits_include_a_slow_readiness_probe(make_sandbox: Make) -> None:
     assert period * failures + REQUEST_SECONDS <= waits <= simulated_seconds
 
 
-def test_the_summary_warns_of_feeds_only_if_copies_leave(make_sandbox: Make) -> None:
+def test_the_summary_warns_of_feeds_only_if_copies_leave(make_sandbox):
     sandbox, words = with_data(make_sandbox, 3), ("scale", "--replicas=4", "--dry-run", AS_TEXT)
     assert "Feeds:    `_changes` could start again from zero in " in run(sandbox, *words).out
     assert "Feeds:" not in run(sandbox, *words, "--no-rebalance").out
 
 
-def test_the_copies_of_an_unread_pod_count_for_the_feeds(make_sandbox: Make) -> None:
+def test_the_copies_of_an_unread_pod_count_for_the_feeds(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     dead = sandbox.nodes["couchdb-3"].name
     on_dead_pod = {database for database, name, _ in stored_copies(sandbox) if name == dead}
@@ -155,12 +153,12 @@ def test_a_plan_ends_with_its_advice_and_no_link(make_sandbox: Make, command: st
     assert "Details:" not in planned.out
 
 
-def test_a_dry_run_that_fails_keeps_its_link(make_sandbox: Make) -> None:
+def test_a_dry_run_that_fails_keeps_its_link(make_sandbox):
     ended = run(with_data(make_sandbox, 3), "drain", "--replicas=2", "--dry-run", AS_TEXT)
     assert "Details:" in ended.expect(6).out
 
 
-def test_sizes_that_were_not_read_are_unknown(make_sandbox: Make) -> None:
+def test_sizes_that_were_not_read_are_unknown(make_sandbox):
     words = "scale", "--replicas=4", "--no-rebalance", "--dry-run"
     sandbox = with_data(make_sandbox, 3)
     *old, new = run(sandbox, *words).json["summary"]["pods"]
@@ -169,7 +167,7 @@ def test_sizes_that_were_not_read_are_unknown(make_sandbox: Make) -> None:
     assert re.search(r"couchdb-0 +\d+ +\d+ +unknown +unknown\n", run(sandbox, *words, AS_TEXT).out)
 
 
-def test_a_pod_that_does_not_answer_keeps_its_message(make_sandbox: Make) -> None:
+def test_a_pod_that_does_not_answer_keeps_its_message(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     add_pending_pods(sandbox, 4)
     text = run(sandbox, "scale", "--replicas=5", "--dry-run", AS_TEXT).out
@@ -177,7 +175,7 @@ def test_a_pod_that_does_not_answer_keeps_its_message(make_sandbox: Make) -> Non
     assert "Expected couchdb-3" in text
 
 
-def test_only_the_json_and_the_debug_log_name_each_copy(make_sandbox: Make) -> None:
+def test_only_the_json_and_the_debug_log_name_each_copy(make_sandbox):
     sandbox, words = with_data(make_sandbox, 4), ("drain", "--replicas=3", "--dry-run")
     steps = run(sandbox, *words).json["steps"]
     copies = [step["message"] for step in steps if step["step"] == "copy_shards"]
@@ -191,7 +189,7 @@ def test_only_the_json_and_the_debug_log_name_each_copy(make_sandbox: Make) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(3, 5), (5, 3)])
-def test_the_plan_fits_a_terminal(make_sandbox: Make, old: int, new: int) -> None:
+def test_the_plan_fits_a_terminal(make_sandbox, old, new):
     sandbox = with_data(make_sandbox, old)
     lines = on_terminal(sandbox, "scale", f"--replicas={new}", "--dry-run", columns=COLUMNS)
     plan = lines[next(number for number, line in enumerate(lines) if "COPIES NOW" in line) :]
@@ -200,7 +198,7 @@ def test_the_plan_fits_a_terminal(make_sandbox: Make, old: int, new: int) -> Non
 
 
 @pytest.mark.slow
-def test_new_pods_are_expected_on_the_only_kubernetes_node(make_sandbox: Make) -> None:
+def test_new_pods_are_expected_on_the_only_kubernetes_node(make_sandbox):
     """If the dry run placed them elsewhere, it would move a copy of every range to spread it."""
     assert_runs_as_planned(with_data(make_sandbox, 3), "scale --replicas=4", waits=1)
 
@@ -209,8 +207,8 @@ def test_new_pods_are_expected_on_the_only_kubernetes_node(make_sandbox: Make) -
     ("before", "after"), [("a", "aaa"), ("aba", "abab"), ("aba", "ababa"), ("abc", "abcde")]
 )
 def test_new_pods_are_expected_to_share_kubernetes_nodes_if_the_others_do(
-    make_sandbox: Make, before: str, after: str
-) -> None:
+    make_sandbox, before, after
+):
     sandbox = with_data(make_sandbox, len(before))
     place(sandbox, after, "nodeName")
     words = "scale", f"--replicas={len(after)}"

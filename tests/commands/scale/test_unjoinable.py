@@ -4,22 +4,19 @@ What could go wrong: new pods become Ready alone, and a client creates its datab
 we refuse a scale-up that would work, or that would itself repair the cluster.
 """
 
-from collections.abc import Mapping
-
 import pytest
 
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.generator import SCALING
 from tests.support.manifests.examples import ROOT
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, assert_ready
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import assert_ready
 
 WAYS: tuple[list[str], ...] = [], ["--dry-run"], ["--phase=before"]
 HOST, COOKIE = "couchdb-0.couchdb.default.svc.cluster.local", "COUCHDB_ERLANG_COOKIE"
 
 
-def set_variables(sandbox: Sandbox, values: Mapping[str, str | None]) -> None:
+def set_variables(sandbox, values):
     """Changes only what the API says. None removes a variable."""
     (container,) = sandbox.statefulset["spec"]["template"]["spec"]["containers"]
     kept = [entry for entry in container["env"] if entry["name"] not in values]
@@ -37,7 +34,7 @@ def set_variables(sandbox: Sandbox, values: Mapping[str, str | None]) -> None:
     ],
 )
 @pytest.mark.in_ci
-def test_the_refusal_and_its_advice(history: str, advice: str) -> None:
+def test_the_refusal_and_its_advice(history, advice):
     with SCALING.after(f"replicas=1 {history}") as actions:
         for way in WAYS:
             assert advice in said(actions.commands.job("scale", "--replicas=3", *way).expect(6))
@@ -57,9 +54,7 @@ TEMPLATES: dict[str, tuple[int, dict[str, str | None]]] = {
 
 
 @pytest.mark.parametrize("case", TEMPLATES)
-def test_a_scale_up_is_refused_if_the_pod_template_prevents_joining(
-    make_sandbox: Make, case: str
-) -> None:
+def test_a_scale_up_is_refused_if_the_pod_template_prevents_joining(make_sandbox, case):
     sandbox, (code, variables) = form_cluster(make_sandbox(1)), TEMPLATES[case]
     set_variables(sandbox, variables)
     run(sandbox, "scale", "--replicas=1", "--phase=before").expect(0)
@@ -67,7 +62,7 @@ def test_a_scale_up_is_refused_if_the_pod_template_prevents_joining(
     run(sandbox, "scale", "--replicas=3", "--dry-run").expect(code or 3)
 
 
-def test_the_way_for_a_cookie_in_the_image(newest_or_real: Make) -> None:
+def test_the_way_for_a_cookie_in_the_image(newest_or_real):
     sandbox = form_cluster(newest_or_real(1))
     set_variables(sandbox, {COOKIE: None})
     for way in WAYS:
@@ -81,14 +76,14 @@ def test_the_way_for_a_cookie_in_the_image(newest_or_real: Make) -> None:
 
 
 @pytest.mark.parametrize("replicas", [0, 1])
-def test_the_return_of_members_is_not_refused(make_sandbox: Make, replicas: int) -> None:
+def test_the_return_of_members_is_not_refused(make_sandbox, replicas):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.scale_with_claims(replicas)
     set_variables(sandbox, {COOKIE: None})
     run(sandbox, "scale", "--replicas=3", "--phase=before").expect(0)
 
 
-def test_a_service_with_an_address_gets_its_warning_before_the_pods(make_sandbox: Make) -> None:
+def test_a_service_with_an_address_gets_its_warning_before_the_pods(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     service = sandbox.api.get("Service", "default", sandbox.deployment.service)
     service["spec"]["clusterIP"] = "10.0.0.9"
@@ -100,7 +95,7 @@ def test_a_service_with_an_address_gets_its_warning_before_the_pods(make_sandbox
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["corrected their Erlang cookie", "--remove-unread"])
-def test_the_way_back_from_a_pod_that_cannot_connect(way: str) -> None:
+def test_the_way_back_from_a_pod_that_cannot_connect(way):
     with SCALING.after(": kubectl 4 cookie=2; upgrade 3 cookie=1") as actions:
         assert way in said(actions.last)
         assert "Run the command again" not in said(actions.last)

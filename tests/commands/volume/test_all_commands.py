@@ -3,7 +3,7 @@
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -11,8 +11,7 @@ from unittest.mock import patch
 
 import pytest
 
-from couchdiscover_sandbox.http import Answer, Request, Response
-from couchdiscover_sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import on_terminal, run
 from tests.support.running.scheduler import Killed
 from tests.support.setups.nodes import Make, has_equal_copies
@@ -38,22 +37,22 @@ class Case:
     words: tuple[str, ...]
 
 
-def replacing(make: Make) -> Case:
+def replacing(make):
     return Case(with_storage(make), ("replace", PODS[1]))
 
 
-def undoing_replace(make: Make) -> Case:
+def undoing_replace(make):
     storage = with_storage(make)
     old = storage.volume_of(PODS[1])
     volume(storage, "replace", PODS[1]).expect(0)
     return Case(storage, ("attach", old))
 
 
-def restoring(make: Make) -> Case:
+def restoring(make):
     return Case(with_backup(make), ("restore", *SNAPSHOTS))
 
 
-def undoing_restore(make: Make) -> Case:
+def undoing_restore(make):
     storage = with_backup(make)
     old = [*map(storage.volume_of, PODS)]
     volume(storage, "restore", *SNAPSHOTS).expect(0)
@@ -61,17 +60,17 @@ def undoing_restore(make: Make) -> Case:
     return Case(storage, ("attach", *old))
 
 
-def renaming(make: Make) -> Case:
+def renaming(make):
     storage = with_storage(make)
     storage.settle(replicas=0)
     return Case(storage, ("attach", *storage.names(PVC), "-s", "new"))
 
 
-def pruning(make: Make) -> Case:
+def pruning(make):
     return Case(scaled_down(make), ("prune",))
 
 
-def destroying(make: Make) -> Case:
+def destroying(make):
     return Case(scaled_down(make), ("prune", "--delete"))
 
 
@@ -81,7 +80,7 @@ LONG = [pytest.mark.slow]
 each_case = pytest.mark.parametrize("setup", SETUPS)
 
 
-def outcome(case: Case) -> object:
+def outcome(case):
     """Returns which volumes exist and who has them, and what clients read once the pods run."""
     storage, documents = case.storage, None
     pvcs = {
@@ -95,11 +94,11 @@ def outcome(case: Case) -> object:
     return pvcs, volumes, documents
 
 
-def is_killed(case: Case, number: int, counts: Callable[[Request], bool]) -> bool:
+def is_killed(case, number, counts):
     """Runs the command, and kills it after a request has taken effect, unless it ends before."""
     seen = 0
 
-    def kill(_pod: str, request: Request, proceed: Proceed) -> Answer:
+    def kill(_pod, request, proceed):
         nonlocal seen
         if seen <= number:
             answer, seen = proceed(), seen + counts(request)
@@ -117,19 +116,19 @@ def is_killed(case: Case, number: int, counts: Callable[[Request], bool]) -> boo
     return False
 
 
-def is_over(case: Case, old_volumes: list[str]) -> bool:
+def is_over(case, old_volumes):
     """Whether a repetition would replace again, because the pod serves from a new volume."""
     storage, pod = case.storage, case.words[-1]
     is_ready = case.words[0] == "replace" and storage.is_serving(pod)
     return is_ready and storage.volume_of(pod) not in old_volumes
 
 
-def is_change(request: Request) -> bool:
+def is_change(request):
     is_rehearsal = "dryRun" in request.query or b'"All"' in request.body
     return request.path.startswith("/api") and request.is_write and not is_rehearsal
 
 
-def can_matter(request: Request) -> bool:
+def can_matter(request):
     """Whether anything can differ after a request. Reading from CouchDB changes nothing, whereas
     each request to Kubernetes lets its controllers act."""
     return request.path.startswith("/api") or request.is_write
@@ -143,9 +142,7 @@ def can_matter(request: Request) -> bool:
         pytest.param(can_matter, False, id="requests, repeated at once", marks=LONG),
     ],
 )
-def test_a_killed_command_ends_the_same_way_when_it_is_repeated(
-    make_sandbox: Make, setup: Setup, counts: Callable[[Request], bool], waits: bool
-) -> None:
+def test_a_killed_command_ends_the_same_way_when_it_is_repeated(make_sandbox, setup, counts, waits):
     outcomes = []
     for number in count():
         case = setup(make_sandbox)
@@ -166,12 +163,10 @@ def test_a_killed_command_ends_the_same_way_when_it_is_repeated(
 
 
 @each_case
-def test_lost_responses_and_failures_change_nothing_in_the_result(
-    make_sandbox: Make, setup: Setup
-) -> None:
+def test_lost_responses_and_failures_change_nothing_in_the_result(make_sandbox, setup):
     plain, troubled, numbers = setup(make_sandbox), setup(make_sandbox), count()
 
-    def lose_response(_pod: str, request: Request, proceed: Proceed) -> Answer:
+    def lose_response(_pod, request, proceed):
         answer = proceed()
         is_lost = is_change(request) or (request.path.startswith("/api") and next(numbers) % 9 == 8)
         return Response(503, {}) if is_lost else answer
@@ -183,7 +178,7 @@ def test_lost_responses_and_failures_change_nothing_in_the_result(
 
 
 @each_case
-def test_a_dry_run_lists_the_steps_and_sends_no_write(make_sandbox: Make, setup: Setup) -> None:
+def test_a_dry_run_lists_the_steps_and_sends_no_write(make_sandbox, setup):
     case = setup(make_sandbox)
     requests = case.storage.sandbox.api.requests
     requests.clear()
@@ -195,7 +190,7 @@ def test_a_dry_run_lists_the_steps_and_sends_no_write(make_sandbox: Make, setup:
 
 
 @each_case
-def test_each_missing_permission_shows_before_any_change(make_sandbox: Make, setup: Setup) -> None:
+def test_each_missing_permission_shows_before_any_change(make_sandbox, setup):
     model, case = setup(make_sandbox), setup(make_sandbox)
     model.storage.writes.clear()
     volume(model.storage, *model.words).expect(0)
@@ -213,7 +208,7 @@ def test_each_missing_permission_shows_before_any_change(make_sandbox: Make, set
 
 
 @contextmanager
-def typing(text: str) -> Iterator[None]:
+def typing(text):
     reading, writing = os.pipe()
     os.write(writing, text.encode())
     os.close(writing)
@@ -224,9 +219,7 @@ def typing(text: str) -> Iterator[None]:
 @pytest.mark.parametrize(
     ("answer", "code"), [("y\n", 0), ("YES\n", 0), ("\n", 3), ("no\n", 3), ("", 2)]
 )
-def test_it_shows_the_place_and_the_plan_and_asks(
-    make_sandbox: Make, answer: str, code: int
-) -> None:
+def test_it_shows_the_place_and_the_plan_and_asks(make_sandbox, answer, code):
     storage = with_storage(make_sandbox)
     with typing(answer):
         result = run(storage.sandbox, "volume", "replace", PODS[1], "--log-level", "ERROR")
@@ -237,7 +230,7 @@ def test_it_shows_the_place_and_the_plan_and_asks(
     assert "  Delete PVC data-couchdb-1.\n" in shown
 
 
-def test_on_a_terminal_the_risk_shows_before_the_question(make_sandbox: Make) -> None:
+def test_on_a_terminal_the_risk_shows_before_the_question(make_sandbox):
     sandbox = with_storage(make_sandbox, 2).sandbox
     words = "volume", "replace", PODS[1], "--accept-data-loss", "-o", "text", "--log-level", "INFO"
     with typing("n\n"), patch("couchdiscover.cli.command.is_on_terminal", return_value=True):
@@ -245,25 +238,23 @@ def test_on_a_terminal_the_risk_shows_before_the_question(make_sandbox: Make) ->
     assert "Warning: Cannot tell whether" in result.err.partition("Carry out this plan?")[0]
 
 
-def test_a_narrow_terminal_does_not_break_the_undo_command(make_sandbox: Make) -> None:
+def test_a_narrow_terminal_does_not_break_the_undo_command(make_sandbox):
     lines = on_terminal(scaled_down(make_sandbox).sandbox, "volume", "prune", "--yes", columns=40)
     assert "`couchdiscover volume attach pv-3 -n default -s couchdb`" in lines[-1]
 
 
-def test_the_undo_command_names_the_context_that_was_given(make_sandbox: Make) -> None:
+def test_the_undo_command_names_the_context_that_was_given(make_sandbox):
     result = volume(scaled_down(make_sandbox), "prune", "--context", "sandbox")
     result.expect(0, "-s couchdb --context sandbox`")
 
 
 @pytest.mark.parametrize("setup", [undoing_replace, restoring, undoing_restore])
-def test_a_repetition_undoes_to_the_first_volumes_although_pods_have_started(
-    make_sandbox: Make, setup: Setup
-) -> None:
+def test_a_repetition_undoes_to_the_first_volumes_although_pods_have_started(make_sandbox, setup):
     case = setup(make_sandbox)
     storage = case.storage
     before = [*map(storage.volume_of, PODS)]
 
-    def is_last_step(request: Request) -> bool:
+    def is_last_step(request):
         return is_change(request) and (request.method == "POST" or "/pods/" in request.path)
 
     assert is_killed(case, 0, is_last_step)
@@ -273,9 +264,7 @@ def test_a_repetition_undoes_to_the_first_volumes_although_pods_have_started(
 
 
 @pytest.mark.parametrize("words", [("replace", PODS[1]), ("restore", *SNAPSHOTS)])
-def test_a_volume_that_a_killed_attach_has_reserved_does_not_pass_as_new(
-    make_sandbox: Make, words: tuple[str, ...]
-) -> None:
+def test_a_volume_that_a_killed_attach_has_reserved_does_not_pass_as_new(make_sandbox, words):
     storage = with_backup(make_sandbox)
     old = storage.volume_of(PODS[1])
     volume(storage, "replace", PODS[1]).expect(0)
@@ -284,7 +273,7 @@ def test_a_volume_that_a_killed_attach_has_reserved_does_not_pass_as_new(
     volume(storage, *words).expect(6, f"Volume {old} is reserved")
 
 
-def test_a_pod_that_returns_during_the_question_keeps_its_pvc(make_sandbox: Make) -> None:
+def test_a_pod_that_returns_during_the_question_keeps_its_pvc(make_sandbox):
     storage = scaled_down(make_sandbox)
     with patch("couchdiscover.commands.volume.command._confirm") as confirm:
         confirm.side_effect = lambda *_, **__: storage.settle(replicas=4)
@@ -293,7 +282,7 @@ def test_a_pod_that_returns_during_the_question_keeps_its_pvc(make_sandbox: Make
     assert len(storage.names(PVC)) == 4
 
 
-def test_run_imports_none_of_this() -> None:
+def test_run_imports_none_of_this():
     imports = "sys, couchdiscover.cli.main, couchdiscover.commands.run.command"
     code = f"import {imports}; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()

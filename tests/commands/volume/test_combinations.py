@@ -5,19 +5,17 @@ tests/slow/test_volume_histories.py plays such combinations at random.
 
 import re
 import shlex
-from contextlib import AbstractContextManager
 from unittest.mock import patch
 
 import pytest
 
 from couchdiscover.commands.volume.apply import PlanApplier
 from couchdiscover.commands.volume.command import _Operator
-from couchdiscover.commands.volume.steps import DeletePvc, KeepVolume, VolumeStep
+from couchdiscover.commands.volume.steps import DeletePvc, KeepVolume
 from couchdiscover.errors import Incomplete
 from tests.support.running.runs import run
 from tests.support.running.scheduler import Load, Scheduler
-from tests.support.setups.nodes import Make, ask, create_database_on, put
-from tests.support.setups.storage import Storage
+from tests.support.setups.nodes import ask, create_database_on, put
 from tests.support.setups.volumes import (
     PODS,
     SNAPSHOTS,
@@ -30,7 +28,7 @@ from tests.support.setups.volumes import (
 )
 
 
-def delete_all_pvcs(storage: Storage) -> None:
+def delete_all_pvcs(storage):
     """Also makes the controllers as fast as real ones, which destroy a volume within a request."""
     storage.pace = lambda request: 100 * (request.method != "PATCH")
     for pod in storage.sandbox.pods:
@@ -38,7 +36,7 @@ def delete_all_pvcs(storage: Storage) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_the_rescue_that_list_names_saves_all_deleted_pvcs(make_sandbox: Make, nodes: int) -> None:
+def test_the_rescue_that_list_names_saves_all_deleted_pvcs(make_sandbox, nodes):
     storage = with_storage(make_sandbox, nodes)
     documents = ids_in(storage)
     delete_all_pvcs(storage)
@@ -54,22 +52,20 @@ def test_the_rescue_that_list_names_saves_all_deleted_pvcs(make_sandbox: Make, n
     assert ids_in(storage) == documents
 
 
-def test_check_passes_if_it_may_not_read_pvcs(make_sandbox: Make) -> None:
+def test_check_passes_if_it_may_not_read_pvcs(make_sandbox):
     storage = with_storage(make_sandbox)
     storage.sandbox.api.forbid("*", "persistentvolumeclaims")
     assert run(storage.sandbox, "check").expect(0).json["warnings"] == []
 
 
-def test_a_stop_keeps_the_volume_of_a_deleted_pvc_that_the_command_leaves_alone(
-    make_sandbox: Make,
-) -> None:
+def test_a_stop_keeps_the_volume_of_a_deleted_pvc_that_the_command_leaves_alone(make_sandbox):
     storage = with_backup(make_sandbox, templates=("data", "logs"))
     storage.delete_pvc(f"logs-{PODS[1]}")
     volume(storage, "restore", *SNAPSHOTS, "--index-template", "none").expect(0)
     assert not storage.destroyed
 
 
-def test_no_pod_is_deleted_whose_other_volume_cannot_be_kept(make_sandbox: Make) -> None:
+def test_no_pod_is_deleted_whose_other_volume_cannot_be_kept(make_sandbox):
     storage = with_storage(make_sandbox, templates=("data", "logs"))
     storage.delete_pvc(f"logs-{PODS[1]}")
     storage.sandbox.api.forbid("*", "persistentvolumes")
@@ -78,10 +74,10 @@ def test_no_pod_is_deleted_whose_other_volume_cannot_be_kept(make_sandbox: Make)
     assert storage.writes == []
 
 
-def test_a_pvc_that_is_deleted_after_the_last_plan_ends_the_command(make_sandbox: Make) -> None:
+def test_a_pvc_that_is_deleted_after_the_last_plan_ends_the_command(make_sandbox):
     storage = with_backup(make_sandbox, templates=("data", "logs"))
 
-    def delete_after_the_first_steps(_: object) -> int:
+    def delete_after_the_first_steps(_):
         if any("persistentvolumes/" in write for write in storage.writes):
             storage.delete_pvc(f"logs-{PODS[1]}")
         return 0
@@ -92,7 +88,7 @@ def test_a_pvc_that_is_deleted_after_the_last_plan_ends_the_command(make_sandbox
     assert storage.sandbox.replicas == 3
 
 
-def test_the_undo_of_a_replace_does_not_undo_a_later_restore(make_sandbox: Make) -> None:
+def test_the_undo_of_a_replace_does_not_undo_a_later_restore(make_sandbox):
     storage = with_backup(make_sandbox)
     sandbox = storage.sandbox
     ask(sandbox, PODS[0], "/orders", "DELETE")
@@ -106,7 +102,7 @@ def test_the_undo_of_a_replace_does_not_undo_a_later_restore(make_sandbox: Make)
     assert "orders" in ask(sandbox, PODS[0], "/_all_dbs")
 
 
-def test_an_undo_does_not_hide_an_only_copy(make_sandbox: Make) -> None:
+def test_an_undo_does_not_hide_an_only_copy(make_sandbox):
     storage = with_storage(make_sandbox)
     replaced = volume(storage, "replace", PODS[1]).expect(0)
     database = create_database_on(storage.sandbox, {storage.sandbox.node(PODS[1]).name})
@@ -115,7 +111,7 @@ def test_an_undo_does_not_hide_an_only_copy(make_sandbox: Make) -> None:
     assert ids_in(storage, database) == {"only"}
 
 
-def test_an_undo_does_not_delete_the_last_running_pod(make_sandbox: Make) -> None:
+def test_an_undo_does_not_delete_the_last_running_pod(make_sandbox):
     storage = with_storage(make_sandbox)
     replaced = volume(storage, "replace", PODS[1]).expect(0)
     for pod in PODS[::2]:
@@ -124,7 +120,7 @@ def test_an_undo_does_not_delete_the_last_running_pod(make_sandbox: Make) -> Non
 
 
 @pytest.mark.parametrize("load", Load)
-def test_of_three_replacements_at_once_no_two_take_volumes(make_sandbox: Make, load: Load) -> None:
+def test_of_three_replacements_at_once_no_two_take_volumes(make_sandbox, load):
     storage = with_storage(make_sandbox)
     old, documents = [*map(storage.volume_of, PODS)], ids_in(storage)
     with Scheduler(storage.sandbox, load) as scheduler:
@@ -136,7 +132,7 @@ def test_of_three_replacements_at_once_no_two_take_volumes(make_sandbox: Make, l
     assert ids_in(storage) == documents
 
 
-def test_the_advice_to_prune_lets_a_scale_up_succeed(make_sandbox: Make) -> None:
+def test_the_advice_to_prune_lets_a_scale_up_succeed(make_sandbox):
     storage = scaled_down(make_sandbox)
     words = "scale", "--replicas", "4", "--phase", "before"
     run(storage.sandbox, *words).expect(6, "run `couchdiscover volume prune`")
@@ -144,11 +140,11 @@ def test_the_advice_to_prune_lets_a_scale_up_succeed(make_sandbox: Make) -> None
     run(storage.sandbox, *words).expect(0)
 
 
-def stopped_after(kind: type[VolumeStep]) -> AbstractContextManager[object]:
+def stopped_after(kind):
     """Makes a command end with exit code 3 after its first step of this kind."""
     complete = PlanApplier._complete
 
-    def complete_and_stop(applier: PlanApplier, step: VolumeStep) -> None:
+    def complete_and_stop(applier, step):
         complete(applier, step)
         if type(step) is kind:
             raise Incomplete("Stopped.")
@@ -156,7 +152,7 @@ def stopped_after(kind: type[VolumeStep]) -> AbstractContextManager[object]:
     return patch.object(PlanApplier, "_complete", complete_and_stop)
 
 
-def test_a_restore_with_a_corrected_index_template_keeps_the_indexes(make_sandbox: Make) -> None:
+def test_a_restore_with_a_corrected_index_template_keeps_the_indexes(make_sandbox):
     storage = with_backup(make_sandbox, templates=("data", "views"))
     volume(storage, "restore", *SNAPSHOTS, "--index-template", "none").expect(0)
     restored = volume(storage, "restore", *SNAPSHOTS, "--index-template", "views").expect(0)
@@ -164,7 +160,7 @@ def test_a_restore_with_a_corrected_index_template_keeps_the_indexes(make_sandbo
     assert not storage.destroyed
 
 
-def test_a_replace_with_a_corrected_index_template_takes_the_indexes(make_sandbox: Make) -> None:
+def test_a_replace_with_a_corrected_index_template_takes_the_indexes(make_sandbox):
     storage = with_storage(make_sandbox, templates=("data", "views"))
     old = storage.volume_of(PODS[1], "views")
     with stopped_after(KeepVolume):
@@ -173,7 +169,7 @@ def test_a_replace_with_a_corrected_index_template_takes_the_indexes(make_sandbo
     assert storage.volume_of(PODS[1], "views") != old
 
 
-def test_the_undo_of_a_restore_includes_what_a_stopped_one_has_taken(make_sandbox: Make) -> None:
+def test_the_undo_of_a_restore_includes_what_a_stopped_one_has_taken(make_sandbox):
     storage = with_backup(make_sandbox)
     old = [*map(storage.volume_of, PODS)]
     others = [storage.snapshot(f"other-{pod}", pod) for pod in PODS]
@@ -184,7 +180,7 @@ def test_the_undo_of_a_restore_includes_what_a_stopped_one_has_taken(make_sandbo
     assert [*map(storage.volume_of, PODS)] == old
 
 
-def test_a_restore_that_was_given_up_does_not_hinder_a_rescue(make_sandbox: Make) -> None:
+def test_a_restore_that_was_given_up_does_not_hinder_a_rescue(make_sandbox):
     storage = with_backup(make_sandbox)
     old = [*map(storage.volume_of, PODS)]
     with stopped_after(KeepVolume):
@@ -194,7 +190,7 @@ def test_a_restore_that_was_given_up_does_not_hinder_a_rescue(make_sandbox: Make
     assert not storage.destroyed
 
 
-def test_a_rescue_without_the_statefulset_does_not_advise_to_stop_a_pod(make_sandbox: Make) -> None:
+def test_a_rescue_without_the_statefulset_does_not_advise_to_stop_a_pod(make_sandbox):
     storage = with_storage(make_sandbox)
     old = [*map(storage.volume_of, PODS)]
     for pod in PODS:
@@ -204,7 +200,7 @@ def test_a_rescue_without_the_statefulset_does_not_advise_to_stop_a_pod(make_san
         volume(storage, "attach", *old).expect(6, "Stop no pod")
 
 
-def test_the_advice_to_start_counts_a_pod_whose_volume_is_gone(make_sandbox: Make) -> None:
+def test_the_advice_to_start_counts_a_pod_whose_volume_is_gone(make_sandbox):
     storage = with_backup(make_sandbox)
     first, *others = map(storage.volume_of, PODS)
     volume(storage, "restore", *SNAPSHOTS).expect(0)
@@ -212,7 +208,7 @@ def test_the_advice_to_start_counts_a_pod_whose_volume_is_gone(make_sandbox: Mak
     volume(storage, "attach", *others).expect(0, "with 3 pods")
 
 
-def test_no_second_volume_is_reserved_for_a_pvc(make_sandbox: Make) -> None:
+def test_no_second_volume_is_reserved_for_a_pvc(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(PODS[1])
     volume(storage, "replace", PODS[1]).expect(0)
@@ -223,7 +219,7 @@ def test_no_second_volume_is_reserved_for_a_pvc(make_sandbox: Make) -> None:
     volume(storage, "attach", old).expect(0)
 
 
-def test_delete_needs_no_right_to_change_volumes_that_it_may_read(make_sandbox: Make) -> None:
+def test_delete_needs_no_right_to_change_volumes_that_it_may_read(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(PODS[1])
     storage.sandbox.api.forbid("patch", "persistentvolumes")
@@ -231,7 +227,7 @@ def test_delete_needs_no_right_to_change_volumes_that_it_may_read(make_sandbox: 
     assert storage.volume_of(PODS[1]) != old
 
 
-def test_a_replace_that_is_undone_during_its_refill_does_not_succeed(make_sandbox: Make) -> None:
+def test_a_replace_that_is_undone_during_its_refill_does_not_succeed(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(PODS[1])
     with Scheduler(storage.sandbox, Load.BUSY) as scheduler:

@@ -4,8 +4,7 @@ import pytest
 
 from tests.support.running.runs import run
 from tests.support.setups.move_trouble import fill_volume
-from tests.support.setups.nodes import Make, has_equal_copies, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import has_equal_copies, put
 from tests.support.setups.situations import configure
 from tests.support.setups.volumes import PODS, ids_in, volume, with_storage
 
@@ -15,7 +14,7 @@ OLD_RECORD = "/_node/_local/_dbs/_local/couchdiscover-behind"
 """An earlier release has left this document on the nodes that it was waiting for."""
 
 
-def fall_behind(sandbox: Sandbox, pod: str, *, starts_closed: bool) -> None:
+def fall_behind(sandbox, pod, *, starts_closed):
     """Restarts a node, which misses a document and does not catch up."""
     sandbox.pause_replication(pod)
     sandbox.stop(pod)
@@ -26,14 +25,12 @@ def fall_behind(sandbox: Sandbox, pod: str, *, starts_closed: bool) -> None:
 
 
 @pytest.mark.parametrize("starts_closed", [False, True], ids=["open", "closed"])
-def test_a_full_volume_is_replaced_after_run_has_failed(
-    make_sandbox: Make, starts_closed: bool
-) -> None:
+def test_a_full_volume_is_replaced_after_run_has_failed(make_sandbox, starts_closed):
     storage = with_storage(make_sandbox)
     sandbox, full_volume = storage.sandbox, storage.volume_of(FULL)
     fall_behind(sandbox, FULL, starts_closed=starts_closed)
 
-    def is_full() -> bool:
+    def is_full():
         if full_volume in storage.disks:  # the pod has given it up
             sandbox.resume_replication(FULL)
         return full_volume not in storage.disks
@@ -51,9 +48,7 @@ def test_a_full_volume_is_replaced_after_run_has_failed(
     assert f"missed-by-{FULL}" in ids_in(storage, pod=FULL)
 
 
-def test_a_running_pod_keeps_its_volume_while_both_others_lack_its_write(
-    make_sandbox: Make,
-) -> None:
+def test_a_running_pod_keeps_its_volume_while_both_others_lack_its_write(make_sandbox):
     storage = with_storage(make_sandbox)
     sandbox = storage.sandbox
     for pod in (HEALTHY, OTHER):
@@ -66,7 +61,7 @@ def test_a_running_pod_keeps_its_volume_while_both_others_lack_its_write(
 
 
 @pytest.mark.parametrize("state", ["open", "closed", "nolb"])
-def test_a_volume_is_kept_until_another_node_has_caught_up(make_sandbox: Make, state: str) -> None:
+def test_a_volume_is_kept_until_another_node_has_caught_up(make_sandbox, state):
     storage = with_storage(make_sandbox)
     sandbox = storage.sandbox
     fall_behind(sandbox, OTHER, starts_closed=state != "open")

@@ -3,20 +3,19 @@
 import pytest
 
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make
-from tests.support.setups.storage import PV, PVC, Storage
+from tests.support.setups.storage import PV, PVC
 from tests.support.setups.volumes import PODS, scaled_down, undo, volume, with_storage
 
 SPARE = "data-couchdb-3"
 
 
-def needs(storage: Storage) -> dict[str, str]:
+def needs(storage):
     """Returns what ``volume list`` says about each PVC or kept volume."""
     rows = volume(storage, "list").expect(0).json["volumes"]
     return {row["pvc"] or row["volume"]: f"{row['needed']}: {row['reason']}" for row in rows}
 
 
-def assert_stays(storage: Storage) -> None:
+def assert_stays(storage):
     storage.writes.clear()
     result = volume(storage, "prune", "--delete").expect(0, "There is nothing to prune.")
     assert SPARE in result.json["warnings"][0]
@@ -24,7 +23,7 @@ def assert_stays(storage: Storage) -> None:
     assert needs(storage)[SPARE].startswith("unknown")
 
 
-def test_a_drained_pvc_is_removed_and_its_volume_is_kept_until_asked(make_sandbox: Make) -> None:
+def test_a_drained_pvc_is_removed_and_its_volume_is_kept_until_asked(make_sandbox):
     storage = scaled_down(make_sandbox)
     old = storage.volume_of("couchdb-3")
     in_use = {f"data-{pod}": "yes: its pod uses it" for pod in PODS}
@@ -40,7 +39,7 @@ def test_a_drained_pvc_is_removed_and_its_volume_is_kept_until_asked(make_sandbo
     assert needs(storage) == in_use
 
 
-def test_attach_undoes_it_and_the_new_pvc_has_no_evidence(make_sandbox: Make) -> None:
+def test_attach_undoes_it_and_the_new_pvc_has_no_evidence(make_sandbox):
     storage = scaled_down(make_sandbox)
     old = storage.volume_of("couchdb-3")
     undo(storage, volume(storage, "prune").expect(0)).expect(0)
@@ -49,7 +48,7 @@ def test_attach_undoes_it_and_the_new_pvc_has_no_evidence(make_sandbox: Make) ->
 
 
 @pytest.mark.parametrize("drain", [["drain"], ["scale", "--phase", "before"]])
-def test_a_drain_and_the_drain_hook_leave_evidence(make_sandbox: Make, drain: list[str]) -> None:
+def test_a_drain_and_the_drain_hook_leave_evidence(make_sandbox, drain):
     storage = with_storage(make_sandbox, 4)
     run(storage.sandbox, *drain, "--replicas", "3").expect(0)
     volume(storage, "prune").expect(0, "nothing to prune")  # the pod still runs
@@ -60,16 +59,14 @@ def test_a_drain_and_the_drain_hook_leave_evidence(make_sandbox: Make, drain: li
     assert len(storage.destroyed) == 1
 
 
-def test_a_pod_that_was_removed_without_a_drain_keeps_its_pvc(make_sandbox: Make) -> None:
+def test_a_pod_that_was_removed_without_a_drain_keeps_its_pvc(make_sandbox):
     storage = with_storage(make_sandbox, 4)
     storage.settle(replicas=3)
     assert_stays(storage)
 
 
 @pytest.mark.parametrize("comeback", ["cancel", "return"])
-def test_an_old_drain_proves_nothing_about_a_pod_that_was_removed_unread(
-    make_sandbox: Make, comeback: str
-) -> None:
+def test_an_old_drain_proves_nothing_about_a_pod_that_was_removed_unread(make_sandbox, comeback):
     storage = with_storage(make_sandbox, 4)
     sandbox = storage.sandbox
     if comeback == "cancel":
@@ -82,7 +79,7 @@ def test_an_old_drain_proves_nothing_about_a_pod_that_was_removed_unread(
     assert_stays(storage)
 
 
-def test_a_stopped_cluster_keeps_everything(make_sandbox: Make) -> None:
+def test_a_stopped_cluster_keeps_everything(make_sandbox):
     storage = scaled_down(make_sandbox)
     storage.settle(replicas=0)
     volume(storage, "prune", "--delete").expect(6, "is stopped")
@@ -90,7 +87,7 @@ def test_a_stopped_cluster_keeps_everything(make_sandbox: Make) -> None:
     assert storage.writes == []
 
 
-def test_a_silent_node_could_know_better(make_sandbox: Make) -> None:
+def test_a_silent_node_could_know_better(make_sandbox):
     storage = scaled_down(make_sandbox)
     storage.sandbox.stop(PODS[2])
     volume(storage, "prune").expect(3, PODS[2])
@@ -98,7 +95,7 @@ def test_a_silent_node_could_know_better(make_sandbox: Make) -> None:
     assert storage.writes == []
 
 
-def test_other_kept_volumes_are_destroyed_only_by_name(make_sandbox: Make) -> None:
+def test_other_kept_volumes_are_destroyed_only_by_name(make_sandbox):
     storage = with_storage(make_sandbox)
     old, foreign = storage.volume_of(PODS[1]), storage.add_pvc("data-other-0")
     volume(storage, "replace", PODS[1]).expect(0)
@@ -115,7 +112,7 @@ def test_other_kept_volumes_are_destroyed_only_by_name(make_sandbox: Make) -> No
     assert old in volume(storage, "prune", "--delete", old).expect(0).json["warnings"][0]
 
 
-def test_without_access_to_volumes_only_list_and_delete_work(make_sandbox: Make) -> None:
+def test_without_access_to_volumes_only_list_and_delete_work(make_sandbox):
     storage = scaled_down(make_sandbox)
     storage.sandbox.api.forbid("*", "persistentvolumes")
     assert needs(storage)[SPARE] == "no: its pod was drained"
@@ -124,7 +121,7 @@ def test_without_access_to_volumes_only_list_and_delete_work(make_sandbox: Make)
     assert len(storage.names(PV)) == 3
 
 
-def test_the_table_has_whole_names(make_sandbox: Make) -> None:
+def test_the_table_has_whole_names(make_sandbox):
     storage = with_storage(make_sandbox, 1)
     result = run(storage.sandbox, "volume", "list", "--output", "text").expect(0)
     assert result.out.splitlines()[:2] == [

@@ -4,9 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
-from couchdiscover_sandbox.http import Request
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, create_database_on, has_equal_copies, intercept, put
+from tests.support.setups.nodes import create_database_on, has_equal_copies, intercept, put
 from tests.support.setups.situations import finish_alone, make_cluster
 from tests.support.setups.storage import PV, PVC, Storage
 from tests.support.setups.volumes import ONLY_THE_TURN, PODS, ids_in, undo, volume, with_storage
@@ -14,7 +13,7 @@ from tests.support.setups.volumes import ONLY_THE_TURN, PODS, ids_in, undo, volu
 POD = PODS[1]
 
 
-def with_only_copy(make: Make) -> tuple[Storage, str]:
+def with_only_copy(make):
     """Returns a cluster, and a database with one document that only ``POD`` stores."""
     storage = with_storage(make)
     database = create_database_on(storage.sandbox, {storage.sandbox.node(POD).name})
@@ -23,7 +22,7 @@ def with_only_copy(make: Make) -> tuple[Storage, str]:
 
 
 @pytest.mark.parametrize("is_dead", [False, True])
-def test_a_pod_is_refilled_and_its_old_volume_is_kept(make_sandbox: Make, is_dead: bool) -> None:
+def test_a_pod_is_refilled_and_its_old_volume_is_kept(make_sandbox, is_dead):
     storage = with_storage(make_sandbox)
     old, documents = storage.volume_of(POD), ids_in(storage)
     if is_dead:
@@ -41,7 +40,7 @@ def test_a_pod_is_refilled_and_its_old_volume_is_kept(make_sandbox: Make, is_dea
     assert ids_in(storage, pod=POD) == documents
 
 
-def test_an_only_copy_needs_consent_and_attach_brings_it_back(make_sandbox: Make) -> None:
+def test_an_only_copy_needs_consent_and_attach_brings_it_back(make_sandbox):
     storage, database = with_only_copy(make_sandbox)
 
     volume(storage, "replace", POD).expect(6, f"depend on {POD}: {database}", "--accept-data-loss")
@@ -60,9 +59,7 @@ def test_an_only_copy_needs_consent_and_attach_brings_it_back(make_sandbox: Make
     ("nodes", "pods", "down"),
     [(3, PODS[1:], []), (3, [POD], PODS[2:]), (2, [POD], []), (1, PODS[:1], []), (3, [POD], PODS)],
 )
-def test_anything_but_yes_is_refused(
-    make_sandbox: Make, nodes: int, pods: list[str], down: list[str]
-) -> None:
+def test_anything_but_yes_is_refused(make_sandbox, nodes, pods, down):
     storage = with_storage(make_sandbox, nodes)
     for pod in down:
         storage.sandbox.stop(pod)
@@ -70,7 +67,7 @@ def test_anything_but_yes_is_refused(
     assert storage.writes == []
 
 
-def test_a_pod_of_another_cluster_needs_consent_and_then_joins(make_sandbox: Make) -> None:
+def test_a_pod_of_another_cluster_needs_consent_and_then_joins(make_sandbox):
     """The last step of the remedy for ``two_clusters``."""
     sandbox = make_cluster(make_sandbox, 2)
     sandbox.scale(3)
@@ -84,7 +81,7 @@ def test_a_pod_of_another_cluster_needs_consent_and_then_joins(make_sandbox: Mak
     assert "first" in ids_in(storage, pod=PODS[2])
 
 
-def test_all_pvcs_are_deleted_before_the_first_pod(make_sandbox: Make) -> None:
+def test_all_pvcs_are_deleted_before_the_first_pod(make_sandbox):
     storage = with_storage(make_sandbox)
     documents = ids_in(storage)
     volume(storage, "replace", *PODS[1:], "--accept-data-loss").expect(0)
@@ -94,20 +91,20 @@ def test_all_pvcs_are_deleted_before_the_first_pod(make_sandbox: Make) -> None:
     assert ids_in(storage) == documents
 
 
-def stop_during_the_refill(storage: Storage) -> None:
+def stop_during_the_refill(storage):
     """Runs ``replace`` until the pod is in its initContainer, as before a Ctrl-C."""
     storage.inits[POD] = 1, "Refilling."
     with patch("couchdiscover.commands.volume.command._Operator.wait_for_cluster"):
         volume(storage, "replace", POD).expect(0)
 
 
-def test_a_repetition_during_the_refill_only_waits(make_sandbox: Make) -> None:
+def test_a_repetition_during_the_refill_only_waits(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(POD)
     stop_during_the_refill(storage)
     new, writes = storage.volume_of(POD), [*storage.writes]
 
-    def end_refill(_pod: str, request: Request) -> None:
+    def end_refill(_pod, request):
         if request.path.endswith("/log"):
             storage.sandbox.start(POD)
 
@@ -119,9 +116,7 @@ def test_a_repetition_during_the_refill_only_waits(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("is_pending", [False, True], ids=["running", "on a dead machine"])
-def test_a_replacement_is_over_once_its_pod_has_been_ready(
-    make_sandbox: Make, is_pending: bool
-) -> None:
+def test_a_replacement_is_over_once_its_pod_has_been_ready(make_sandbox, is_pending):
     storage = with_storage(make_sandbox)
     sandbox = storage.sandbox
     stop_during_the_refill(storage)
@@ -140,9 +135,7 @@ def test_a_replacement_is_over_once_its_pod_has_been_ready(
 
 
 @pytest.mark.parametrize("sees_volumes", [True, False])
-def test_delete_destroys_the_old_volume_after_the_same_check(
-    make_sandbox: Make, sees_volumes: bool
-) -> None:
+def test_delete_destroys_the_old_volume_after_the_same_check(make_sandbox, sees_volumes):
     storage, _ = with_only_copy(make_sandbox)
     old = storage.volume_of(PODS[2])
     if not sees_volumes:  # as with Kubernetes' role `admin`
@@ -157,7 +150,7 @@ def test_delete_destroys_the_old_volume_after_the_same_check(
     assert has_equal_copies(storage.sandbox, "orders")
 
 
-def test_the_old_volume_outlasts_a_refill_that_fails(make_sandbox: Make) -> None:
+def test_the_old_volume_outlasts_a_refill_that_fails(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(POD)
     storage.inits[POD] = 0, ""
@@ -167,7 +160,7 @@ def test_the_old_volume_outlasts_a_refill_that_fails(make_sandbox: Make) -> None
     assert not storage.destroyed
 
 
-def test_the_undo_of_a_move_to_a_larger_volume_stops_the_pods(make_sandbox: Make) -> None:
+def test_the_undo_of_a_move_to_a_larger_volume_stops_the_pods(make_sandbox):
     """Otherwise the StatefulSet would create a PVC that is too large for the old volume."""
     storage = with_storage(make_sandbox)
     old = storage.volume_of(POD)
@@ -178,7 +171,7 @@ def test_the_undo_of_a_move_to_a_larger_volume_stops_the_pods(make_sandbox: Make
     assert len(storage.names(PV)) == 4
 
 
-def test_after_an_undo_the_same_command_replaces_again(make_sandbox: Make) -> None:
+def test_after_an_undo_the_same_command_replaces_again(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(POD)
     undo(storage, volume(storage, "replace", POD).expect(0)).expect(0)
@@ -187,7 +180,7 @@ def test_after_an_undo_the_same_command_replaces_again(make_sandbox: Make) -> No
     assert storage.volume_of(POD) != old
 
 
-def test_a_pvc_whose_volume_is_gone_is_replaced_without_an_undo(make_sandbox: Make) -> None:
+def test_a_pvc_whose_volume_is_gone_is_replaced_without_an_undo(make_sandbox):
     storage = with_storage(make_sandbox)
     storage.sandbox.stop(POD)
     storage.sandbox.api.remove(PV, "", storage.volume_of(POD))
@@ -195,7 +188,7 @@ def test_a_pvc_whose_volume_is_gone_is_replaced_without_an_undo(make_sandbox: Ma
     assert has_equal_copies(storage.sandbox, "orders")
 
 
-def test_a_pod_that_never_ends_is_explained_and_can_be_undone(make_sandbox: Make) -> None:
+def test_a_pod_that_never_ends_is_explained_and_can_be_undone(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(POD)
     storage.stuck.add(POD)
@@ -207,13 +200,11 @@ def test_a_pod_that_never_ends_is_explained_and_can_be_undone(make_sandbox: Make
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_a_refill_in_the_pod_outlasts_the_timeout_unless_it_starts_again(
-    make_sandbox: Make, crashes: bool
-) -> None:
+def test_a_refill_in_the_pod_outlasts_the_timeout_unless_it_starts_again(make_sandbox, crashes):
     storage = with_storage(make_sandbox)
     sandbox, began = storage.sandbox, storage.sandbox.network.now()
 
-    def refill(_pod: str, _request: Request) -> None:
+    def refill(_pod, _request):
         minutes = int(sandbox.network.now() - began) // 60
         if minutes < 3:
             line = f"2026-05-04T10:00:00Z INFO    Refilling: {3 - minutes} databases left."
@@ -226,7 +217,7 @@ def test_a_refill_in_the_pod_outlasts_the_timeout_unless_it_starts_again(
     assert f"{POD} says: Refilling: 2 databases left" in result.err
 
 
-def test_the_pvc_of_a_removed_pod_needs_consent_and_no_refill(make_sandbox: Make) -> None:
+def test_the_pvc_of_a_removed_pod_needs_consent_and_no_refill(make_sandbox):
     storage = with_storage(make_sandbox, 4)
     old = storage.volume_of("couchdb-3")
     storage.settle(replicas=3)
@@ -237,13 +228,13 @@ def test_the_pvc_of_a_removed_pod_needs_consent_and_no_refill(make_sandbox: Make
 
 
 @pytest.mark.parametrize("pod", ["couchdb-7", "other-1", "couchdb-01", "data-couchdb-1"])
-def test_an_unknown_pod_is_refused(make_sandbox: Make, pod: str) -> None:
+def test_an_unknown_pod_is_refused(make_sandbox, pod):
     storage = with_storage(make_sandbox)
     volume(storage, "replace", POD, pod).expect(2, f"has no pod {pod}")
     assert storage.writes == []
 
 
-def test_a_pvc_that_another_pod_uses_is_refused(make_sandbox: Make) -> None:
+def test_a_pvc_that_another_pod_uses_is_refused(make_sandbox):
     storage = with_storage(make_sandbox)
     storage.add_pod("backup", f"data-{POD}")
     volume(storage, "replace", POD).expect(6, "Pod backup still uses")
@@ -251,9 +242,7 @@ def test_a_pvc_that_another_pod_uses_is_refused(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize(("index", "stays"), [("views", ["logs"]), ("none", ["views", "logs"])])
-def test_separate_indexes_go_with_the_data(
-    make_sandbox: Make, index: str, stays: list[str]
-) -> None:
+def test_separate_indexes_go_with_the_data(make_sandbox, index, stays):
     templates = ("data", "views", "logs")
     storage = with_storage(make_sandbox, templates=templates)
     old = {template: storage.volume_of(POD, template) for template in templates}
@@ -270,11 +259,11 @@ def test_separate_indexes_go_with_the_data(
     run(storage.sandbox, "check", "--all-copies").expect(0)
 
 
-def test_it_checks_again_if_another_pod_is_replaced_during_the_question(make_sandbox: Make) -> None:
+def test_it_checks_again_if_another_pod_is_replaced_during_the_question(make_sandbox):
     storage = with_storage(make_sandbox)
     storage.stuck.add(PODS[2])
 
-    def lose_another_pod(*_: object, **__: object) -> None:
+    def lose_another_pod(*_, **__):
         storage.sandbox.stop(PODS[2])
         storage.delete_pvc(f"data-{PODS[2]}")
 

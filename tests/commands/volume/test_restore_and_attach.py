@@ -3,8 +3,8 @@
 import pytest
 
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, put
-from tests.support.setups.storage import PV, PVC, SNAPSHOT, Storage
+from tests.support.setups.nodes import put
+from tests.support.setups.storage import PV, PVC, SNAPSHOT
 from tests.support.setups.volumes import (
     PODS,
     SNAPSHOTS,
@@ -18,16 +18,16 @@ from tests.support.setups.volumes import (
 PVCS = [f"data-{pod}" for pod in PODS]
 
 
-def start(storage: Storage, replicas: int = 3) -> None:
+def start(storage, replicas=3):
     storage.settle(replicas)
     run(storage.sandbox, "adopt").expect(0)
 
 
-def spec_of(storage: Storage, pvc: str) -> dict[str, object]:
+def spec_of(storage, pvc):
     return dict((storage.get(PVC, pvc) or {})["spec"])
 
 
-def test_a_restore_returns_to_the_backup_and_attach_undoes_it(make_sandbox: Make) -> None:
+def test_a_restore_returns_to_the_backup_and_attach_undoes_it(make_sandbox):
     storage = with_backup(make_sandbox)
     documents = ids_in(storage)
 
@@ -50,7 +50,7 @@ def test_a_restore_returns_to_the_backup_and_attach_undoes_it(make_sandbox: Make
     assert not storage.destroyed
 
 
-def test_pvcs_of_later_pods_and_of_indexes_go_and_others_stay(make_sandbox: Make) -> None:
+def test_pvcs_of_later_pods_and_of_indexes_go_and_others_stay(make_sandbox):
     storage = with_backup(make_sandbox, templates=("data", "views", "logs"))
     for name in ("data-couchdb-3", "data-couchdb-other-0", "data-couchdb-1-0"):
         storage.add_pvc(name)
@@ -70,9 +70,7 @@ def test_pvcs_of_later_pods_and_of_indexes_go_and_others_stay(make_sandbox: Make
         ("monday-2", {"restoreSize": "100GB"}, 2, "quantities must match"),
     ],
 )
-def test_a_bad_snapshot_changes_nothing(
-    make_sandbox: Make, last: str, status: dict[str, object], code: int, text: str
-) -> None:
+def test_a_bad_snapshot_changes_nothing(make_sandbox, last, status, code, text):
     storage = with_backup(make_sandbox)
     storage.edit(SNAPSHOT, "monday-2", {"status": status})
     volume(storage, "restore", *SNAPSHOTS[:2], last).expect(code, text)
@@ -80,7 +78,7 @@ def test_a_bad_snapshot_changes_nothing(
     assert storage.sandbox.replicas == 3
 
 
-def test_the_same_snapshots_are_restored_again_only_on_purpose(make_sandbox: Make) -> None:
+def test_the_same_snapshots_are_restored_again_only_on_purpose(make_sandbox):
     storage = with_backup(make_sandbox)
     first = volume(storage, "restore", *SNAPSHOTS).expect(0)
     restored = storage.volume_of(PODS[0])
@@ -94,7 +92,7 @@ def test_the_same_snapshots_are_restored_again_only_on_purpose(make_sandbox: Mak
     volume(storage, "restore", *SNAPSHOTS).expect(0, f"attach {restored}")
 
 
-def test_a_restore_can_precede_the_statefulset(make_sandbox: Make) -> None:
+def test_a_restore_can_precede_the_statefulset(make_sandbox):
     storage = with_backup(make_sandbox)
     words = ("restore", *SNAPSHOTS, "-s", "copy", "--storage-class", "fast")
     for _ in range(2):
@@ -104,7 +102,7 @@ def test_a_restore_can_precede_the_statefulset(make_sandbox: Make) -> None:
     volume(storage, "restore", SNAPSHOTS[1], "-s", "copy").expect(6, "data-copy-0 exists already")
 
 
-def test_a_repetition_corrects_a_mistyped_storage_class(make_sandbox: Make) -> None:
+def test_a_repetition_corrects_a_mistyped_storage_class(make_sandbox):
     storage = with_backup(make_sandbox)
     first = volume(storage, "restore", *SNAPSHOTS, "--storage-class", "fats").expect(0)
     second = volume(storage, "restore", *SNAPSHOTS, "--storage-class", "fast").expect(0)
@@ -112,7 +110,7 @@ def test_a_repetition_corrects_a_mistyped_storage_class(make_sandbox: Make) -> N
     assert second.json["message"] == first.json["message"]
 
 
-def test_a_rename_warns_of_a_missing_statefulset_and_needs_no_quota(make_sandbox: Make) -> None:
+def test_a_rename_warns_of_a_missing_statefulset_and_needs_no_quota(make_sandbox):
     storage = with_storage(make_sandbox, 1)
     storage.add_pvc("old")
     result = volume(storage, "attach", "old", "-s", "new").expect(0)
@@ -120,7 +118,7 @@ def test_a_rename_warns_of_a_missing_statefulset_and_needs_no_quota(make_sandbox
     assert [write.split()[0] for write in storage.writes] == ["PATCH", "DELETE", "POST"]
 
 
-def test_stopping_must_not_make_kubernetes_delete_a_pvc(make_sandbox: Make) -> None:
+def test_stopping_must_not_make_kubernetes_delete_a_pvc(make_sandbox):
     storage = with_backup(make_sandbox, templates=("data", "logs"))
     storage.sandbox.edit_statefulset(
         "spec", persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"}
@@ -129,14 +127,14 @@ def test_stopping_must_not_make_kubernetes_delete_a_pvc(make_sandbox: Make) -> N
     assert storage.writes == []
 
 
-def test_the_volumes_from_before_a_restore_return_only_together(make_sandbox: Make) -> None:
+def test_the_volumes_from_before_a_restore_return_only_together(make_sandbox):
     storage = with_backup(make_sandbox)
     old = [*map(storage.volume_of, PODS)]
     volume(storage, "restore", *SNAPSHOTS).expect(0)
     volume(storage, "attach", old[1]).expect(6, f"Add these: {old[0]} {old[2]}.")
 
 
-def test_other_pvcs_go_to_the_pods_in_order(make_sandbox: Make) -> None:
+def test_other_pvcs_go_to_the_pods_in_order(make_sandbox):
     storage = with_storage(make_sandbox, 1)
     names = ["storage-b", "storage-a"]
     volumes = [*map(storage.add_pvc, names)]
@@ -159,28 +157,26 @@ def test_other_pvcs_go_to_the_pods_in_order(make_sandbox: Make) -> None:
         (["pv-1", "-s", "new", "-n", "other"], 6, "in namespace default"),
     ],
 )
-def test_attach_refuses_before_any_change(
-    make_sandbox: Make, words: list[str], code: int, text: str
-) -> None:
+def test_attach_refuses_before_any_change(make_sandbox, words, code, text):
     storage = with_storage(make_sandbox, 1)
     assert storage.add_pvc("spare") == "pv-1"
     volume(storage, "attach", *words).expect(code, text)
     assert storage.writes == []
 
 
-def test_a_volume_that_its_pod_has_already_stays(make_sandbox: Make) -> None:
+def test_a_volume_that_its_pod_has_already_stays(make_sandbox):
     storage = with_storage(make_sandbox)
     volume(storage, "attach", *PVCS).expect(0, "have the volumes already")
     assert storage.writes == []
     assert len(storage.names(PV)) == 3
 
 
-def test_a_forgotten_snapshot_is_pointed_out(make_sandbox: Make) -> None:
+def test_a_forgotten_snapshot_is_pointed_out(make_sandbox):
     result = volume(with_backup(make_sandbox), "restore", *SNAPSHOTS[:2]).expect(0, "with 2 pods")
     assert result.json["warnings"][0].startswith("You have named 2 snapshots for 3 pods.")
 
 
-def test_both_plans_say_that_newer_documents_disappear(make_sandbox: Make) -> None:
+def test_both_plans_say_that_newer_documents_disappear(make_sandbox):
     storage = with_backup(make_sandbox)
     restored = volume(storage, "restore", *SNAPSHOTS).expect(0)
     start(storage)
@@ -188,7 +184,7 @@ def test_both_plans_say_that_newer_documents_disappear(make_sandbox: Make) -> No
         assert "will disappear from the cluster" in result.err.partition("The plan for")[0]
 
 
-def test_a_restore_names_the_volumes_that_have_outlived_their_pvcs(make_sandbox: Make) -> None:
+def test_a_restore_names_the_volumes_that_have_outlived_their_pvcs(make_sandbox):
     storage = with_backup(make_sandbox)
     storage.settle(replicas=0)
     old = [*map(storage.volume_of, PODS)]
@@ -204,9 +200,7 @@ def test_a_restore_names_the_volumes_that_have_outlived_their_pvcs(make_sandbox:
     ("copies", "code", "text"),
     [(3, 0, "restored too few volumes"), (1, 3, "Some data is only on members that have no pod")],
 )
-def test_adopt_notices_too_few_snapshots(
-    make_sandbox: Make, copies: int, code: int, text: str
-) -> None:
+def test_adopt_notices_too_few_snapshots(make_sandbox, copies, code, text):
     storage = with_storage(make_sandbox)
     put(storage.sandbox, PODS[0], f"/spread?q=3&n={copies}")
     storage.sandbox.network.skip(60)

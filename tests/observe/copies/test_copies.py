@@ -8,11 +8,10 @@ import pytest
 
 from couchdiscover.observe.copies import search
 from couchdiscover.observe.copies.file_settings import ADMINS_ONLY
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import ANN_ONLY, of_copies, paths_by_pod, write
 from tests.support.setups.nodes import (
-    Make,
     ask,
     count_documents,
     create_database_on,
@@ -24,13 +23,12 @@ from tests.support.setups.nodes import (
     separate,
 )
 from tests.support.setups.orders import with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 
-def behind(make: Make) -> Sandbox:
+def behind(make):
     """couchdb-2 was away while documents were written, and CouchDB does not bring them."""
     sandbox = with_settled_orders(make)
     sandbox.stop("couchdb-2")
@@ -43,7 +41,7 @@ def behind(make: Make) -> Sandbox:
 # --- a pod that was away ---
 
 
-def test_a_restarted_pod_becomes_ready_when_it_has_caught_up(newest_or_real: Make) -> None:
+def test_a_restarted_pod_becomes_ready_when_it_has_caught_up(newest_or_real):
     sandbox = form_cluster(newest_or_real(3))
     put(sandbox, "couchdb-0", "/orders")
     sandbox.stop("couchdb-2")
@@ -62,22 +60,22 @@ def test_a_restarted_pod_becomes_ready_when_it_has_caught_up(newest_or_real: Mak
 
 
 @pytest.mark.parametrize("pod", [None, "couchdb-2"])
-def test_a_node_that_does_not_catch_up_is_no_success(make_sandbox: Make, pod: str | None) -> None:
+def test_a_node_that_does_not_catch_up_is_no_success(make_sandbox, pod):
     ended = run(behind(make_sandbox), "--timeout=4s", pod=pod)
     ended.expect(4)
     assert ended.json["verified"] == []
     assert "couchdb-2 to have complete shard copies" in ended.last_line
 
 
-def test_a_lost_push_is_started_again(make_sandbox: Make) -> None:
+def test_a_lost_push_is_started_again(make_sandbox):
     sandbox, syncs = behind(make_sandbox), list[str]()
 
-    def lose_first(_: str, request: Request) -> Response | None:
+    def lose_first(_, request):
         if request.path.endswith("/_sync_shards"):
             syncs.append(request.path)
             if len(syncs) == 2:
                 sandbox.resume_replication("couchdb-2")
-        return None
+        return
 
     intercept(sandbox, lose_first)
     assert run(sandbox, pod="couchdb-2").code == 0
@@ -85,7 +83,7 @@ def test_a_lost_push_is_started_again(make_sandbox: Make) -> None:
     assert has_equal_copies(sandbox, "orders")
 
 
-def test_a_node_that_cannot_connect_names_the_cause(make_sandbox: Make) -> None:
+def test_a_node_that_cannot_connect_names_the_cause(make_sandbox):
     sandbox = behind(make_sandbox)
     separate(sandbox, "couchdb-2")
     ended = run(sandbox, "--timeout=20s", pod="couchdb-2")
@@ -93,7 +91,7 @@ def test_a_node_that_cannot_connect_names_the_cause(make_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["down", "refuses the credentials"])
-def test_unavailable_peers_do_not_block_a_pod(make_sandbox: Make, refuses: bool) -> None:
+def test_unavailable_peers_do_not_block_a_pod(make_sandbox, refuses):
     sandbox, refusal = behind(make_sandbox), Response(401, {"error": "unauthorized"})
     if refuses:
         intercept(sandbox, lambda pod, _: refusal if pod in ("couchdb-0", "couchdb-1") else None)
@@ -107,7 +105,7 @@ def test_unavailable_peers_do_not_block_a_pod(make_sandbox: Make, refuses: bool)
     assert ("could lack documents" in str(ended.json["warnings"])) is refuses
 
 
-def test_a_pod_with_a_hook_becomes_ready_with_a_warning(make_sandbox: Make) -> None:
+def test_a_pod_with_a_hook_becomes_ready_with_a_warning(make_sandbox):
     ended = run(behind(make_sandbox), "--no-wait-for-copies", pod="couchdb-2")
     ended.expect(0)
     assert "sync_shards" in ended.step_kinds
@@ -115,7 +113,7 @@ def test_a_pod_with_a_hook_becomes_ready_with_a_warning(make_sandbox: Make) -> N
     assert ended.last_line.endswith("Verified: 4 shard copies. 1 warning.")
 
 
-def test_a_refill_that_advances_does_not_time_out(make_sandbox: Make) -> None:
+def test_a_refill_that_advances_does_not_time_out(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/large?q=1")
     write(sandbox, "large", range(12))
@@ -130,9 +128,7 @@ def test_a_refill_that_advances_does_not_time_out(make_sandbox: Make) -> None:
 # --- lost volumes ---
 
 
-def test_a_lost_volume_is_remembered_until_its_copies_are_verified(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_lost_volume_is_remembered_until_its_copies_are_verified(make_sandbox, monkeypatch):
     monkeypatch.setattr(search, "SAMPLE", 0)
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -149,7 +145,7 @@ def test_a_lost_volume_is_remembered_until_its_copies_are_verified(
     assert run(sandbox, "check").problems == {}
 
 
-def test_all_volumes_are_replaced_one_by_one(newest_or_real: Make) -> None:
+def test_all_volumes_are_replaced_one_by_one(newest_or_real):
     sandbox = form_cluster(newest_or_real(3))
     for copies in (2, 3):
         put(sandbox, "couchdb-0", f"/n{copies}?n={copies}")
@@ -177,7 +173,7 @@ def test_all_volumes_are_replaced_one_by_one(newest_or_real: Make) -> None:
     assert run(sandbox, "check").problems == {"copies_too_few": "warning"}  # of "n2"
 
 
-def test_a_refilled_copy_is_not_a_source_of_settings(make_sandbox: Make) -> None:
+def test_a_refilled_copy_is_not_a_source_of_settings(make_sandbox):
     """Two of three volumes are lost together, so most copies have the defaults.
 
     CouchDB's vote then resets ``_security`` on the third copy too, which is a documented limit. It
@@ -195,9 +191,7 @@ def test_a_refilled_copy_is_not_a_source_of_settings(make_sandbox: Make) -> None
     assert of_copies(sandbox, "orders", "_revs_limit") == [50] * 6
 
 
-def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(
-    make_sandbox: Make,
-) -> None:
+def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?q=1")
     for (pod, path), security in zip(paths_by_pod(sandbox, "orders"), ({}, ANN_ONLY), strict=False):
@@ -214,7 +208,7 @@ def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(
     assert run(sandbox, "check").problems == {}
 
 
-def test_a_refill_keeps_what_clients_have_written_since(make_sandbox: Make) -> None:
+def test_a_refill_keeps_what_clients_have_written_since(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?q=1")
     put(sandbox, "couchdb-0", "/orders/_local/old", {"v": 1})
@@ -226,7 +220,7 @@ def test_a_refill_keeps_what_clients_have_written_since(make_sandbox: Make) -> N
     assert [ask(sandbox, pod, f"{path}/_local/{name}")["v"] for name in ("old", "new")] == [1, 2]
 
 
-def test_lost_documents_fail_until_the_loss_is_accepted(make_sandbox: Make) -> None:
+def test_lost_documents_fail_until_the_loss_is_accepted(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     database = create_database_on(sandbox, {sandbox.nodes["couchdb-2"].name})
     write(sandbox, database, [1])

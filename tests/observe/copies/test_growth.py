@@ -5,7 +5,6 @@ the target's file shows progress. But that file also grows for other reasons.
 """
 
 import re
-from collections.abc import Callable
 
 import pytest
 
@@ -14,11 +13,9 @@ from couchdiscover.couch.shards import Checkpoint, FileInfo, Transfer
 from couchdiscover.observe.copies import comparison
 from couchdiscover.observe.copies.comparison import Comparison
 from couchdiscover.observe.copies.growth import Growth
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
+from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, put
-from tests.support.setups.sandbox import Sandbox
 from tests.support.stubs.fake_nodes import FakeFile, with_files
 from tests.support.stubs.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
 
@@ -26,11 +23,11 @@ MB = 1_000_000
 TRANSFER = Transfer(FIRST, SECOND)
 
 
-def source_of(file: float, data: float = 100) -> FileInfo:
+def source_of(file, data=100):
     return FileInfo("a" * 32, 5, 0, 5, 0, {"active": data * MB, "file": file * MB})
 
 
-def target_of(file: float) -> FileInfo:
+def target_of(file):
     return FileInfo("b" * 32, 0, 0, 0, 0, {"file": file * MB})
 
 
@@ -52,16 +49,14 @@ READINGS = {
 
 
 @pytest.mark.parametrize(("readings", "counted"), READINGS.values(), ids=READINGS)
-def test_only_growth_that_a_push_explains_counts(
-    readings: list[tuple[int, float, float]], counted: float
-) -> None:
+def test_only_growth_that_a_push_explains_counts(readings, counted):
     growth = Growth()
     for number, (seq, source, target) in enumerate(readings):
         growth.note(TRANSFER, seq, source_of(source), target_of(target), now=10 * number)
     assert growth.total == counted * MB
 
 
-def test_the_size_so_far_counts_each_incomplete_and_large_copy_once() -> None:
+def test_the_size_so_far_counts_each_incomplete_and_large_copy_once():
     growth = Growth()
     growth.note(TRANSFER, 0, source_of(100), target_of(30), now=0)
     growth.note(Transfer(THIRD, SECOND), 0, source_of(100), target_of(30), now=0)
@@ -71,9 +66,7 @@ def test_the_size_so_far_counts_each_incomplete_and_large_copy_once() -> None:
 
 
 @pytest.mark.parametrize("event", ["none", "verified", "new volume", "too many transfers"])
-def test_a_measurement_is_kept_only_while_it_is_needed(
-    monkeypatch: pytest.MonkeyPatch, event: str
-) -> None:
+def test_a_measurement_is_kept_only_while_it_is_needed(monkeypatch, event):
     if event == "too many transfers":
         monkeypatch.setattr(comparison, "MANY_GOALS", 0)
     known, source, target = Comparison(), source_of(100), target_of(30)
@@ -93,7 +86,7 @@ PHOTOS_BYTES = 100 * MB
 TIMEOUT = "--timeout=20s"
 
 
-def with_photos(make_sandbox: Make, command: str) -> Sandbox:
+def with_photos(make_sandbox, command):
     """Returns a cluster in which the command must bring a copy of ``photos`` to couchdb-1."""
     sandbox = form_cluster(make_sandbox(1 if command == "rebalance" else 2))
     put(sandbox, "couchdb-0", "/photos?q=1")
@@ -111,13 +104,7 @@ def with_photos(make_sandbox: Make, command: str) -> Sandbox:
     return sandbox
 
 
-def send_attachments(
-    sandbox: Sandbox,
-    seconds: float,
-    *,
-    arrives: bool = True,
-    fails: Callable[[float, Request], bool] = lambda *_: False,
-) -> None:
+def send_attachments(sandbox, seconds, *, arrives=True, fails=lambda *_: False):
     """Lets the file on couchdb-1 grow by the size of the photos in ``seconds``. The documents then
     appear, or else the file goes on growing. ``fails`` gets the share that has been sent."""
     started, replication = sandbox.network.now(), sandbox.network.replication
@@ -126,7 +113,7 @@ def send_attachments(
         sandbox.network.pace / seconds if arrives else 1e-9,
     )
 
-    def answer(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def answer(pod, request, proceed):
         share = (sandbox.network.now() - started) / seconds
         assert share < 10, "the command does not end"
         if fails(share, request):
@@ -141,7 +128,7 @@ def send_attachments(
     sandbox.intercept = answer
 
 
-def test_a_move_counts_down_while_only_attachments_arrive(make_sandbox: Make) -> None:
+def test_a_move_counts_down_while_only_attachments_arrive(make_sandbox):
     sandbox = with_photos(make_sandbox, "rebalance")
     send_attachments(sandbox, seconds=60)
     log = run(sandbox, "rebalance", TIMEOUT).expect(0).err
@@ -151,17 +138,17 @@ def test_a_move_counts_down_while_only_attachments_arrive(make_sandbox: Make) ->
 
 
 @pytest.mark.slow
-def test_a_refill_shows_its_size_while_only_attachments_arrive(make_sandbox: Make) -> None:
+def test_a_refill_shows_its_size_while_only_attachments_arrive(make_sandbox):
     sandbox = with_photos(make_sandbox, "run")
     send_attachments(sandbox, seconds=60)
     log = run(sandbox, TIMEOUT, pod="couchdb-1").expect(0).err
     assert len(set(re.findall(r"Refilling: .* left \(([\d.]+) MB so far\)", log))) >= 3
 
 
-def test_attachments_still_count_after_a_failed_step(make_sandbox: Make) -> None:
+def test_attachments_still_count_after_a_failed_step(make_sandbox):
     sandbox, failures = with_photos(make_sandbox, "rebalance"), [True]
 
-    def fails_once(share: float, request: Request) -> bool:
+    def fails_once(share, request):
         return share > 0.5 and "/_reshard" in request.path and bool(failures) and failures.pop()
 
     send_attachments(sandbox, seconds=100, fails=fails_once)

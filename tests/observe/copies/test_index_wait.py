@@ -18,28 +18,20 @@ Builds = Callable[[int], list[ActiveTask]]
 """Returns what CouchDB lists at a second. The copy is complete at second 0."""
 
 
-def build(
-    first: int,
-    last: int,
-    design: str = VIEW,
-    *,
-    total: int = 5000,
-    done: float = 1,
-    copy: Copy = COPY,
-) -> Builds:
+def build(first, last, design=VIEW, *, total=5000, done=1, copy=COPY):
     """A build that is listed from second ``first`` to ``last``, and then has this share done."""
 
-    def listed(at: int) -> list[ActiveTask]:
+    def listed(at):
         changes = int(total * done * (at - first + 1) / (last - first + 1))
         process = f"{design} {first} {copy}"
         counts = {"changes_done": changes, "total_changes": total, "updated_on": at - first}
-        task = ActiveTask("indexer", NODE, process, copy.file.path, design, **counts)  # type: ignore[arg-type]
+        task = ActiveTask("indexer", NODE, process, copy.file.path, design, **counts)
         return [task] if first <= at <= last else []
 
     return listed
 
 
-def other(number: int) -> Copy:
+def other(number):
     return Copy(NODE, ShardFile.of(f"shards/00000000-00000001/other{number}.1"))
 
 
@@ -100,7 +92,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
-def test_when_a_copy_is_indexed(case: Case) -> None:
+def test_when_a_copy_is_indexed(case):
     copies = [COPY, *map(other, range(case.more_copies))]
     views = None if case.views is None else {copy.file.database: case.views for copy in copies}
     wait = IndexWait(copies, views, {})
@@ -114,7 +106,7 @@ def test_when_a_copy_is_indexed(case: Case) -> None:
     assert (second, COPY in wait.stuck) == (case.end, case.is_stuck)
 
 
-def test_a_build_that_our_query_can_have_started_is_no_sign_of_a_pass() -> None:
+def test_a_build_that_our_query_can_have_started_is_no_sign_of_a_pass():
     whole = Copy(NODE, ShardFile.of("shards/00000000-ffffffff/orders.1"))
     wait = IndexWait([whole], {"orders": [VIEW, MANGO]}, {})
     wait.start_countdown(0)
@@ -123,7 +115,7 @@ def test_a_build_that_our_query_can_have_started_is_no_sign_of_a_pass() -> None:
     assert whole in wait.unbuilt & wait.queryable
 
 
-def test_a_copy_can_be_indexed_while_the_others_are_still_being_filled() -> None:
+def test_a_copy_can_be_indexed_while_the_others_are_still_being_filled():
     wait = IndexWait([COPY, other(0)], {"orders": [VIEW], "other0": [VIEW]}, {COPY: 0})
     for second in range(100):
         wait.note_builds(build(5, 9)(second) + build(5, 9, copy=other(0))(second), second)

@@ -4,15 +4,12 @@ Reference copies spare the Job a second comparison when the node's maintenance m
 only the writes that the other nodes have received, so they must not be used for any other outage.
 """
 
-from collections.abc import Callable, Sequence
-
 import pytest
 
-from couchdiscover_sandbox.http import Request, Wire
-from tests.support.running.processes import Result
+from couchdiscover_sandbox.http import Wire
 from tests.support.running.runs import run
 from tests.support.setups.documents import write
-from tests.support.setups.nodes import Make, intercept, separate
+from tests.support.setups.nodes import intercept, separate
 from tests.support.setups.orders import FIRST, POD, SECOND, with_local_documents
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import reconnect
@@ -29,7 +26,7 @@ EVENT_SECONDS = 5
 class Scenario:
     """A refilled node that is still in maintenance mode, and the events that can follow."""
 
-    def __init__(self, make: Make) -> None:
+    def __init__(self, make):
         self.sandbox: Sandbox = with_local_documents(make)
         self.is_silent = False
         self.sandbox.pause_replication(POD)
@@ -39,39 +36,39 @@ class Scenario:
         self.sandbox.resume_replication(POD)
         self.sandbox.network.skip(60)
 
-    def end_mode(self) -> None:
+    def end_mode(self):
         self.sandbox.ask(POD, "PUT", MODE, "false")
 
-    def record_end(self) -> None:
+    def record_end(self):
         self.sandbox.ask(POD, "PUT", OWNER, "refilled")
 
-    def miss_writes(self) -> None:
+    def miss_writes(self):
         self.sandbox.ask(POD, "PUT", MODE, "true")
         self.sandbox.pause_replication(POD)
         write(self.sandbox, "orders", range(5, 10))
 
-    def fall_silent(self) -> None:
+    def fall_silent(self):
         self.is_silent = True
 
-    def accept_a_write_alone(self) -> None:
+    def accept_a_write_alone(self):
         for pod in self.sandbox.pods:
             self.sandbox.pause_replication(pod)
         separate(self.sandbox, POD)
         assert self.sandbox.ask(POD, "PUT", "/orders/alone", {})["ok"]
         reconnect(self.sandbox, POD)
 
-    def respond(self) -> None:
+    def respond(self):
         self.is_silent = False
 
-    def stop_waiting(self) -> None:
+    def stop_waiting(self):
         self.sandbox.scale(3)
 
-    def run_job(self, events: Sequence[Callable[["Scenario"], None]]) -> Result:
+    def run_job(self, events):
         """Runs a Job, which a fourth pod without a node keeps waiting until the events are over."""
         now = self.sandbox.network.now
         left, next_at = [*events, Scenario.stop_waiting], now() + EVENT_SECONDS
 
-        def play(pod: str, request: Request) -> Wire | None:
+        def play(pod, request):
             nonlocal next_at
             if left and "/statefulsets/" in request.path and now() >= next_at:
                 next_at = now() + EVENT_SECONDS
@@ -89,7 +86,7 @@ END = [Scenario.end_mode, Scenario.record_end]
 """The two writes with which another run ends the mode. The Job reads the node between them."""
 
 
-def test_the_node_misses_writes_after_its_refill(make_sandbox: Make) -> None:
+def test_the_node_misses_writes_after_its_refill(make_sandbox):
     ended = Scenario(make_sandbox).run_job([*END, Scenario.miss_writes, Scenario.end_mode])
     ended.expect(4, f"{POD} to have complete shard copies")
 
@@ -102,9 +99,7 @@ def test_the_node_misses_writes_after_its_refill(make_sandbox: Make) -> None:
         pytest.param([Scenario.fall_silent, *END], id="the mode has ended unseen"),
     ],
 )
-def test_the_node_accepts_a_write_alone_after_its_refill(
-    make_sandbox: Make, before: list[Callable[[Scenario], None]]
-) -> None:
+def test_the_node_accepts_a_write_alone_after_its_refill(make_sandbox, before):
     """The other nodes look connected throughout, and their reference copies stay unchanged."""
     ended = Scenario(make_sandbox).run_job(
         [*before, Scenario.accept_a_write_alone, Scenario.respond]

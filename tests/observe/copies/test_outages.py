@@ -3,17 +3,14 @@
 The tests show when a node is treated as having returned, and how long a silent node is awaited.
 """
 
-from typing import Any
-
 import pytest
 
 from couchdiscover.cluster.nodes import Config
-from couchdiscover.cluster.observation import Observation
 from couchdiscover.observe.copies.outages import GRACE_SECONDS, Outages
 from tests.support.stubs.observations import SAME, member, name, names, observation
 
 
-def second_node(**changes: Any) -> Observation:
+def second_node(**changes):
     return observation(member(0, 1), member(1, 0, **changes), size=2)
 
 
@@ -35,9 +32,7 @@ IN_MAINTENANCE = second_node(config=Config(SAME, maintenance="true"))
         pytest.param(IN_MAINTENANCE, CUT_OFF, True, id="the maintenance mode has ended"),
     ],
 )
-def test_whether_a_node_has_returned(
-    before: Observation, after: Observation, has_returned: bool
-) -> None:
+def test_whether_a_node_has_returned(before, after, has_returned):
     outages = Outages()
     outages.note_nodes(before, 0)
     assert outages.note_nodes(after, 1).were_away == (names(1) if has_returned else names())
@@ -51,9 +46,7 @@ def test_whether_a_node_has_returned(
         pytest.param(SILENT, 1, False, id="the node has never answered"),
     ],
 )
-def test_a_silent_node_is_awaited_for_a_while(
-    before: Observation, seconds: float, is_awaited: bool
-) -> None:
+def test_a_silent_node_is_awaited_for_a_while(before, seconds, is_awaited):
     outages = Outages()
     outages.note_nodes(before, 0)
     outages.note_nodes(SILENT, seconds)

@@ -6,22 +6,18 @@ that is still running, wait for a pass that never comes, trust a pass that could
 """
 
 import itertools
-from collections.abc import Callable, Sequence
 
 import pytest
 
 from couchdiscover.commands.run.repair.apply import passes
 from couchdiscover.observe.copies import search
-from couchdiscover_sandbox.http import Request
 from tests.support.checks.guard import Guard
-from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.running.scheduler import KILLED, Scheduler, run_together
 from tests.support.setups.documents import ANN_ONLY, of_copies, write
-from tests.support.setups.nodes import Make, ask, fail_requests, intercept, put
+from tests.support.setups.nodes import ask, fail_requests, intercept, put
 from tests.support.setups.orders import FIRST, POD, file_on
 from tests.support.setups.refills import clone_databases, find_behind, miss_documents, writing_to
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.starts import is_open, start_like_the_chart
 from tests.support.waiting import wait_until
 
@@ -31,7 +27,7 @@ BY_PASS = "that CouchDB has synchronized by itself"
 
 
 @pytest.fixture
-def _few_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def _few_are_many(monkeypatch):
     monkeypatch.setattr(search, "SAMPLE", 2)
     monkeypatch.setattr(passes, "BETWEEN_MARKS", 4)
 
@@ -39,7 +35,7 @@ def _few_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
 simulated = pytest.mark.usefixtures("_few_are_many")
 
 
-def with_databases(make: Make, nodes: int = 3, names: Sequence[str] = NAMES) -> Sandbox:
+def with_databases(make, nodes=3, names=NAMES):
     """A pass needs 40 s for all ``NAMES``."""
     sandbox = form_cluster(make(nodes, pace=1.0))
     for name in names:
@@ -50,7 +46,7 @@ def with_databases(make: Make, nodes: int = 3, names: Sequence[str] = NAMES) -> 
     return sandbox
 
 
-def miss(sandbox: Sandbox, writes: Sequence[str], permissions: Sequence[str] = ()) -> Sandbox:
+def miss(sandbox, writes, permissions=()):
     sandbox.stop(POD)
     for name in writes:
         write(sandbox, name, [0])
@@ -60,9 +56,7 @@ def miss(sandbox: Sandbox, writes: Sequence[str], permissions: Sequence[str] = (
     return sandbox
 
 
-def assert_nobody_reads_too_early(
-    sandbox: Sandbox, writes: Sequence[str], permissions: Sequence[str]
-) -> None:
+def assert_nobody_reads_too_early(sandbox, writes, permissions):
     mode = sandbox.node(POD).maintenance
     for name in writes if mode != "true" else ():
         assert "d0" in file_on(sandbox, POD, name).docs, name
@@ -70,18 +64,11 @@ def assert_nobody_reads_too_early(
         assert file_on(sandbox, POD, name).settings.get("_security") == ANN_ONLY, name
 
 
-def come_back(
-    sandbox: Sandbox,
-    writes: Sequence[str],
-    permissions: Sequence[str] = (),
-    *words: str,
-    pod: str | None = POD,
-    meanwhile: Callable[[Request], object] = lambda _: None,
-) -> Result:
+def come_back(sandbox, writes, permissions=(), *words, pod=POD, meanwhile=lambda _: None):
     """Starts the pod, and checks at each request what peers and clients could read from it."""
     early = list[AssertionError]()
 
-    def look(_: str, request: Request) -> None:
+    def look(_, request):
         meanwhile(request)
         try:
             assert_nobody_reads_too_early(sandbox, writes, permissions)
@@ -97,15 +84,13 @@ def come_back(
     return ended
 
 
-def starts_pass(request: Request) -> bool:
+def starts_pass(request):
     return request.is_write and "/_nodes/" in request.path
 
 
 @simulated
 @pytest.mark.parametrize("pod", [POD, pytest.param(None, marks=pytest.mark.slow)])
-def test_one_database_that_is_behind_keeps_the_node_closed(
-    make_sandbox: Make, pod: str | None
-) -> None:
+def test_one_database_that_is_behind_keeps_the_node_closed(make_sandbox, pod):
     names = NAMES[:20]
     sandbox = miss(with_databases(make_sandbox, names=names), ["db15"], ["db14"])
     ended = come_back(sandbox, ["db15"], ["db14"], pod=pod).expect(0, BY_PASS)
@@ -121,11 +106,11 @@ def test_one_database_that_is_behind_keeps_the_node_closed(
 @pytest.mark.parametrize(
     "cause", ["write before", "writes to all marks", "another run", "old pass"]
 )
-def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> None:
+def test_a_push_out_of_turn_proves_nothing(make_sandbox, cause):
     sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
     marked = [*NAMES[2::4], *NAMES[-3:]]  # the system databases come first
 
-    def disturb(request: Request) -> None:
+    def disturb(request):
         if not starts_pass(request):
             return
         for name in {"another run": [LAST], "old pass": NAMES[28:]}.get(cause, ()):
@@ -142,7 +127,7 @@ def test_a_push_out_of_turn_proves_nothing(make_sandbox: Make, cause: str) -> No
 @simulated
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_large_push_is_awaited_and_is_progress(make_sandbox: Make) -> None:
+def test_a_large_push_is_awaited_and_is_progress(make_sandbox):
     sandbox = miss(with_databases(make_sandbox), [])
     write(sandbox, "db21", [*range(101, 200), 0])
     sandbox.network.skip(10)
@@ -154,7 +139,7 @@ def test_a_large_push_is_awaited_and_is_progress(make_sandbox: Make) -> None:
 @pytest.mark.slow
 @pytest.mark.in_ci
 @pytest.mark.parametrize("case", ["never comes", "cannot start", "cannot mark", "--all-copies"])
-def test_without_a_pass_everything_is_read_and_repaired(make_sandbox: Make, case: str) -> None:
+def test_without_a_pass_everything_is_read_and_repaired(make_sandbox, case):
     sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
     sandbox.network.replication.sync_rate = 1e-6
     start_like_the_chart(sandbox, POD)
@@ -171,10 +156,10 @@ def test_without_a_pass_everything_is_read_and_repaired(make_sandbox: Make, case
 @pytest.mark.slow
 @pytest.mark.in_ci
 @pytest.mark.parametrize("event", ["the node restarts", "a peer restarts", "a peer stops"])
-def test_a_node_goes_away_during_a_pass(make_sandbox: Make, event: str) -> None:
+def test_a_node_goes_away_during_a_pass(make_sandbox, event):
     sandbox = miss(with_databases(make_sandbox), ["db27"])
 
-    def happen() -> None:
+    def happen():
         sandbox.node(POD if event == "the node restarts" else "couchdb-1").stop()
         if event == "the node restarts":
             sandbox.ask(FIRST, "PUT", "/db05/d0", {})
@@ -183,7 +168,7 @@ def test_a_node_goes_away_during_a_pass(make_sandbox: Make, event: str) -> None:
 
     events, due_at = [happen], sandbox.network.now() + 20
 
-    def act(_: Request) -> None:
+    def act(_):
         if events and sandbox.network.now() >= due_at:
             events.pop()()
 
@@ -194,7 +179,7 @@ def test_a_node_goes_away_during_a_pass(make_sandbox: Make, event: str) -> None:
 @simulated
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_all_pods_start_at_once(make_sandbox: Make) -> None:
+def test_all_pods_start_at_once(make_sandbox):
     sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
     for pod in sandbox.pods:
         sandbox.stop(pod)
@@ -202,7 +187,7 @@ def test_all_pods_start_at_once(make_sandbox: Make) -> None:
         start_like_the_chart(sandbox, pod)
     early = list[bool]()
 
-    def look(*_: object) -> None:
+    def look(*_):
         is_outdated = file_on(sandbox, POD, "db23").settings.get("_security") != ANN_ONLY
         early.append(is_outdated and sandbox.node(POD).maintenance == "false")
 
@@ -216,11 +201,11 @@ def test_all_pods_start_at_once(make_sandbox: Make) -> None:
 @simulated
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_peer_that_keeps_crashing_does_not_keep_the_node_closed(make_sandbox: Make) -> None:
+def test_a_peer_that_keeps_crashing_does_not_keep_the_node_closed(make_sandbox):
     sandbox = miss(with_databases(make_sandbox), ["db27"])
     peer, began = sandbox.node("couchdb-1"), sandbox.network.now()
 
-    def crash_loop(_: Request) -> None:
+    def crash_loop(_):
         seconds = sandbox.network.now() - began
         should_run = seconds % 20 < 15 or seconds > 1000
         if should_run != peer.running:
@@ -232,7 +217,7 @@ def test_a_peer_that_keeps_crashing_does_not_keep_the_node_closed(make_sandbox: 
 
 @simulated
 @pytest.mark.slow
-def test_a_node_whose_peers_are_down_needs_no_pass(make_sandbox: Make) -> None:
+def test_a_node_whose_peers_are_down_needs_no_pass(make_sandbox):
     sandbox = with_databases(make_sandbox)
     for pod in sandbox.pods:
         sandbox.stop(pod)
@@ -243,7 +228,7 @@ def test_a_node_whose_peers_are_down_needs_no_pass(make_sandbox: Make) -> None:
 @simulated
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_a_run_is_killed_after_each_write(make_sandbox: Make) -> None:
+def test_a_run_is_killed_after_each_write(make_sandbox):
     for writes in itertools.count():
         sandbox = miss(with_databases(make_sandbox, names=NAMES[:8]), ["db03"], ["db01"])
         start_like_the_chart(sandbox, POD)
@@ -262,7 +247,7 @@ def test_a_run_is_killed_after_each_write(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-def test_the_passes_on_real_nodes_with_a_writer(real_sandbox: Make) -> None:
+def test_the_passes_on_real_nodes_with_a_writer(real_sandbox):
     """One push at a time makes a pass slow enough for an early opening to show."""
     ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_concurrency": "1"}}
     sandbox = form_cluster(real_sandbox(3, ini=ini))

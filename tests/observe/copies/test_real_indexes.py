@@ -9,8 +9,7 @@ import pytest
 
 from tests.support.running.runs import form_cluster, start
 from tests.support.setups.large_database import SAVE_SECONDS, VIEW, document, pending_changes, store
-from tests.support.setups.nodes import Make, ask, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, put
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
@@ -34,16 +33,16 @@ CASES = {
 }
 
 
-def with_indexes(make: Make, data: Data) -> tuple[Sandbox, list[str]]:
+def with_indexes(make, data):
     sandbox = form_cluster(make(3, ini={"chttpd_auth": {"iterations": "10"}}))
     names = [f"db{number}" for number in range(data.databases)]
 
-    def design(number: int) -> dict[str, object]:
+    def design(number):
         pause = f"var end = Date.now() + {0 if number else data.milliseconds};"
         function = f"function (doc) {{ {pause} while (Date.now() < end); emit({number}) }}"
         return {"_id": f"_design/d{number}", "views": {"all": {"map": function}}}
 
-    def create(name: str) -> None:
+    def create(name):
         put(sandbox, FIRST, f"/{name}?q=2")
         empty = [dict[str, object]()] * data.documents
         for documents in (empty, [*map(design, range(data.designs))]):
@@ -55,7 +54,7 @@ def with_indexes(make: Make, data: Data) -> tuple[Sandbox, list[str]]:
     return sandbox, names
 
 
-def test_the_audit_notices_a_node_without_indexes(real_sandbox: Make) -> None:
+def test_the_audit_notices_a_node_without_indexes(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     for channels in ("batch_channels", "incremental_channels"):  # then the indexer builds nothing
         put(sandbox, LAST, f"/_node/_local/_config/ken/{channels}", "0")
@@ -66,7 +65,7 @@ def test_the_audit_notices_a_node_without_indexes(real_sandbox: Make) -> None:
 
 
 @pytest.mark.parametrize("data", CASES.values(), ids=CASES)
-def test_a_refill_and_a_move_leave_nothing_unindexed(real_sandbox: Make, data: Data) -> None:
+def test_a_refill_and_a_move_leave_nothing_unindexed(real_sandbox, data):
     sandbox, names = with_indexes(real_sandbox, data)
     sandbox.replace(LAST, data=False)
     assert start(sandbox, pod=LAST).wait(1200).expect(0).json["warnings"] == []

@@ -7,12 +7,9 @@ must be quick if no copy is behind, and thorough if one is.
 import pytest
 
 from couchdiscover.observe.copies import search
-from couchdiscover_sandbox.http import Request
-from tests.support.running.processes import Result
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import write
-from tests.support.setups.nodes import Make, has_equal_copies, intercept, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import has_equal_copies, intercept, put
 
 DATABASES = [f"db{number:02}" for number in range(20)]
 POD, SAMPLE = "couchdb-2", 6
@@ -20,7 +17,7 @@ POD, SAMPLE = "couchdb-2", 6
 
 
 @pytest.fixture
-def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
+def sandbox(make_sandbox, monkeypatch):
     monkeypatch.setattr(search, "SAMPLE", SAMPLE)
     monkeypatch.setattr(search, "RANGES_AT_ONCE", 2)
     sandbox = form_cluster(make_sandbox(3))
@@ -30,12 +27,12 @@ def sandbox(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
     return sandbox
 
 
-def databases_read(ended: Result) -> list[str]:
+def databases_read(ended):
     paths = (request.path for request in ended.requests if "shards%2F" in request.path)
     return [*dict.fromkeys(path.split("%2F")[2].partition(".")[0] for path in paths)]
 
 
-def miss_a_write_in_each(sandbox: Sandbox) -> None:
+def miss_a_write_in_each(sandbox):
     """CouchDB brings the write only if it is told to."""
     sandbox.stop(POD)
     for database in DATABASES:
@@ -44,8 +41,8 @@ def miss_a_write_in_each(sandbox: Sandbox) -> None:
     sandbox.start(POD)
 
 
-def bring_writes_when_told(sandbox: Sandbox, seconds_a_read: float = 0.0) -> None:
-    def answer(_pod: str, request: Request) -> None:
+def bring_writes_when_told(sandbox, seconds_a_read=0.0):
+    def answer(_pod, request):
         if request.path.endswith("/_sync_shards"):
             sandbox.resume_replication(POD)
         if request.path.startswith("/_node/_local/shards"):
@@ -55,7 +52,7 @@ def bring_writes_when_told(sandbox: Sandbox, seconds_a_read: float = 0.0) -> Non
 
 
 @pytest.mark.parametrize("pod", [POD, None])
-def test_each_run_reads_another_sample(sandbox: Sandbox, pod: str | None) -> None:
+def test_each_run_reads_another_sample(sandbox, pod):
     runs = [run(sandbox, pod=pod) for _ in range(4)]
     assert all("outside the sample" in ended.last_line for ended in runs)
     assert max(len(databases_read(ended)) for ended in runs) <= SAMPLE
@@ -63,7 +60,7 @@ def test_each_run_reads_another_sample(sandbox: Sandbox, pod: str | None) -> Non
     assert run(sandbox, "--all-copies", pod=pod).json["not_checked"] == []
 
 
-def test_two_copies_come_first(sandbox: Sandbox) -> None:
+def test_two_copies_come_first(sandbox):
     put(sandbox, "couchdb-0", "/pair?n=2&q=3")
     first, *others = databases_read(run(sandbox, pod=POD))
     assert first == "pair"
@@ -72,7 +69,7 @@ def test_two_copies_come_first(sandbox: Sandbox) -> None:
 
 @pytest.mark.parametrize("pod", [POD, None])
 @pytest.mark.slow
-def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None) -> None:
+def test_all_copies_are_read_if_one_is_behind(sandbox, pod):
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=1)
     ended = run(sandbox, pod=pod)
@@ -83,14 +80,14 @@ def test_all_copies_are_read_if_one_is_behind(sandbox: Sandbox, pod: str | None)
 
 
 @pytest.mark.slow
-def test_a_search_that_advances_outlasts_the_timeout(sandbox: Sandbox) -> None:
+def test_a_search_that_advances_outlasts_the_timeout(sandbox):
     miss_a_write_in_each(sandbox)
     bring_writes_when_told(sandbox, seconds_a_read=2)
     assert run(sandbox, "--timeout=60s", pod=POD).expect(0).json["not_checked"] == []
 
 
 @pytest.mark.slow
-def test_check_advises_to_read_all_copies(sandbox: Sandbox) -> None:
+def test_check_advises_to_read_all_copies(sandbox):
     miss_a_write_in_each(sandbox)
     checked = run(sandbox, "check")
     checked.expect(3, reason="copies_incomplete")

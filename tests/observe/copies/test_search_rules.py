@@ -4,15 +4,14 @@ The search begins with a sample, and widens if it finds a copy that is behind. I
 examines the copies of couchdb-2.
 """
 
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable
 
 import pytest
 from msgspec.structs import replace
 
-from couchdiscover.couch.shards import ShardMap, VolumeMarker
+from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.observe.copies import search as search_module
-from couchdiscover.observe.copies.search import Depth, Findings, Search
+from couchdiscover.observe.copies.search import Depth, Search
 from tests.support.stubs.fake_nodes import DAMAGED, FakeFile, FakeNodes
 from tests.support.stubs.observations import RANGE, database, name, names, node, observation
 
@@ -23,11 +22,11 @@ Change = Callable[[FakeNodes], object]
 
 
 @pytest.fixture(autouse=True)
-def _small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
+def _small_samples(monkeypatch):
     monkeypatch.setattr(search_module, "SAMPLE", 1)
 
 
-def three(maps: Iterable[ShardMap], *, is_ready: bool = True, **changes: Any) -> FakeNodes:
+def three(maps, *, is_ready=True, **changes):
     """Each copy has one document, and no checkpoint. ``changes`` concern the observation."""
     records = (
         node(0, 1, 2, maps=maps),
@@ -42,25 +41,25 @@ def three(maps: Iterable[ShardMap], *, is_ready: bool = True, **changes: Any) ->
     return nodes
 
 
-def begin(nodes: FakeNodes, **fields: Any) -> Search:
+def begin(nodes, **fields):
     search = Search(**fields)
     search.prepare(nodes.readers, DEPTH)
     return search
 
 
-def read(search: Search, nodes: FakeNodes) -> list[Findings]:
+def read(search, nodes):
     return [*search.read_batches(nodes.readers)]
 
 
-def write(ordinal: int, title: str = "shop") -> Change:
+def write(ordinal, title="shop"):
     return lambda nodes: nodes[ordinal].file(title).documents.append("new")
 
 
-def fail(ordinal: int, path: str) -> Change:
+def fail(ordinal, path):
     return lambda nodes: nodes[ordinal].failures.update({path: DAMAGED})
 
 
-def nothing(_: FakeNodes) -> None:
+def nothing(_):
     pass
 
 
@@ -73,9 +72,7 @@ def nothing(_: FakeNodes) -> None:
         pytest.param(write(0), fail(2, "_revs_diff"), True, False, id="the comparison fails"),
     ],
 )
-def test_whether_a_copy_is_behind(
-    before_reading: Change, after_reading: Change, is_behind: bool, is_lagging: bool
-) -> None:
+def test_whether_a_copy_is_behind(before_reading, after_reading, is_behind, is_lagging):
     nodes = three([SHOP])
     search = begin(nodes)
     before_reading(nodes)
@@ -85,7 +82,7 @@ def test_whether_a_copy_is_behind(
     assert bool(search.doubted) is is_lagging
 
 
-def count_purge_on_peer(nodes: FakeNodes) -> None:
+def count_purge_on_peer(nodes):
     """couchdb-0 has replicated a purge to couchdb-2, which does not count it."""
     peer, own = nodes[0].file("shop"), nodes[2].file("shop")
     peer.purges = 1
@@ -93,7 +90,7 @@ def count_purge_on_peer(nodes: FakeNodes) -> None:
     peer.local_documents[f"_local/purge-mem3-{peer.uuid}-{own.uuid}"] = checkpoint
 
 
-def purge_on_peer(nodes: FakeNodes) -> None:
+def purge_on_peer(nodes):
     """couchdb-2 has a purged document, although couchdb-0 has replicated the purge to it."""
     count_purge_on_peer(nodes)
     peer, own = nodes[0].file("shop"), nodes[2].file("shop")
@@ -102,8 +99,8 @@ def purge_on_peer(nodes: FakeNodes) -> None:
     peer.documents.remove("purged")
 
 
-def after_first_reading(action: Change) -> Change:
-    def install(nodes: FakeNodes) -> None:
+def after_first_reading(action):
+    def install(nodes):
         nodes[2].after_request = lambda path: "_local_docs" in path and action(nodes)
 
     return install
@@ -131,14 +128,14 @@ def after_first_reading(action: Change) -> Change:
         ),
     ],
 )
-def test_whether_a_copy_is_older_than_its_peers_remember(change: Change, older: set[str]) -> None:
+def test_whether_a_copy_is_older_than_its_peers_remember(change, older):
     nodes = three([SHOP])
     purge_on_peer(nodes)
     change(nodes)
     assert read(begin(nodes), nodes)[0].older == older
 
 
-def write_in_flight(nodes: FakeNodes) -> None:
+def write_in_flight(nodes):
     peer, own = nodes[0].file("shop"), nodes[2].file("shop")
     own.documents.append("new")
     nodes[0].after_request = lambda path: own.push_to(peer) if "_local_docs" in path else None
@@ -152,7 +149,7 @@ def write_in_flight(nodes: FakeNodes) -> None:
         pytest.param(write_in_flight, id="its peer gets a write after we have read it"),
     ],
 )
-def test_a_copy_that_counts_fewer_purges_is_not_older_while_clients_write(change: Change) -> None:
+def test_a_copy_that_counts_fewer_purges_is_not_older_while_clients_write(change):
     """It was filled after CouchDB had forgotten a purge, or its peer has counted one twice."""
     nodes = three([SHOP])
     count_purge_on_peer(nodes)
@@ -160,7 +157,7 @@ def test_a_copy_that_counts_fewer_purges_is_not_older_while_clients_write(change
     assert read(begin(nodes), nodes)[0].older == set()
 
 
-def test_the_counts_of_different_ranges_are_not_compared() -> None:
+def test_the_counts_of_different_ranges_are_not_compared():
     half = "00000000-7fffffff"
     split = replace(SHOP, by_range={RANGE: (name(0),), half: (name(1),)})
     records = node(0, 1, maps=[split], files=[]), node(1, 0, maps=[split], files=[])
@@ -170,7 +167,7 @@ def test_the_counts_of_different_ranges_are_not_compared() -> None:
     assert read(begin(nodes), nodes)[0].older == set()
 
 
-def test_the_search_begins_again_if_another_source_answers() -> None:
+def test_the_search_begins_again_if_another_source_answers():
     nodes = three([SHOP])
     everyone = nodes.readers
     without_first = replace(everyone.observation, nodes=everyone.observation.nodes[1:])
@@ -193,9 +190,7 @@ def test_the_search_begins_again_if_another_source_answers() -> None:
         pytest.param(5, {"timeout": 0}, 1, False, id="the run has no time"),
     ],
 )
-def test_how_the_search_goes_on_in_a_starting_pod(
-    databases: int, changes: dict[str, Any], ranges_read: int, awaits_pass: bool
-) -> None:
+def test_how_the_search_goes_on_in_a_starting_pod(databases, changes, ranges_read, awaits_pass):
     nodes = three(FIVE[:databases], is_ready=False, **changes)
     search = begin(nodes)
     read(search, nodes)
@@ -203,7 +198,7 @@ def test_how_the_search_goes_on_in_a_starting_pod(
     assert bool(search.left_to_couchdb(nodes.readers)) is awaits_pass
 
 
-def test_a_ready_pod_reads_only_a_sample_of_its_own_copies_if_none_is_behind() -> None:
+def test_a_ready_pod_reads_only_a_sample_of_its_own_copies_if_none_is_behind():
     nodes = three(FIVE)
     search = begin(nodes)
     [findings] = read(search, nodes)
@@ -222,9 +217,7 @@ def test_a_ready_pod_reads_only_a_sample_of_its_own_copies_if_none_is_behind() -
         pytest.param(None, names(), False, id="this run has added the node"),
     ],
 )
-def test_which_volumes_are_new(
-    marker_of: int | None, prior: frozenset[str], is_searched: bool
-) -> None:
+def test_which_volumes_are_new(marker_of, prior, is_searched):
     marker = None if marker_of is None else VolumeMarker(name(marker_of), "0", {})
     search = Search()
     nodes = FakeNodes(observation(node(0, 1, volume_marker=marker), prior_members=prior))

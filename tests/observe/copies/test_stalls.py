@@ -7,7 +7,7 @@ whether any copy is left to refill from.
 import pytest
 
 from couchdiscover.couch.file_sets import CopySet
-from couchdiscover.couch.shards import Copy, ShardFile, Trace
+from couchdiscover.couch.shards import Copy, Trace
 from couchdiscover.observe.copies.comparison import Comparison
 from couchdiscover.observe.copies.evidence import Evidence
 from couchdiscover.observe.copies.outages import Outages
@@ -31,9 +31,7 @@ UNTOUCHED = {
 
 
 @pytest.mark.parametrize(("sources", "targets", "expected"), UNTOUCHED.values(), ids=UNTOUCHED)
-def test_source_and_target_files_decide_which_copies_are_untouched(
-    sources: list[FakeFile], targets: list[FakeFile], expected: set[str]
-) -> None:
+def test_source_and_target_files_decide_which_copies_are_untouched(sources, targets, expected):
     files = dict(zip([*SOURCES, *TARGETS], [*sources, *targets], strict=True))
     untouched = find_untouched(with_files(three_nodes(*MAPS), files).readers, TARGETS)
     assert {copy.file.database for copy in untouched} == expected
@@ -48,9 +46,7 @@ STALLS = {
 
 
 @pytest.mark.parametrize(("received", "left", "now", "expected"), STALLS.values(), ids=STALLS)
-def test_a_refill_is_stalled_after_a_while_without_progress(
-    received: int, left: int, now: float, expected: bool
-) -> None:
+def test_a_refill_is_stalled_after_a_while_without_progress(received, left, now, expected):
     stalls = Stalls()
     stalls.note(mark=5, incomplete=2, now=0.0)
     stalls.note(received, left, now)
@@ -68,8 +64,8 @@ LOSSES = {
 
 @pytest.mark.parametrize(("holders", "last_seen", "is_lost"), LOSSES.values(), ids=LOSSES)
 def test_holders_and_the_age_of_a_replaced_volume_decide_if_a_copy_is_lost(
-    holders: list[int], last_seen: str, is_lost: bool
-) -> None:
+    holders, last_seen, is_lost
+):
     """The node of couchdb-0 remembers another volume of couchdb-1."""
     orders, traces = database("orders", *holders), (Trace(name(1), "old", last_seen),)
     seen = observation(node(0, 1, maps=[orders], traces=traces), node(1, 0, maps=[orders]), size=2)
@@ -82,7 +78,7 @@ def test_holders_and_the_age_of_a_replaced_volume_decide_if_a_copy_is_lost(
 @pytest.mark.parametrize(
     ("down", "sources"), [([], [FIRST, SECOND]), ([1], [FIRST])], ids=["all run", "one is down"]
 )
-def test_a_copy_waits_for_the_other_running_nodes(down: list[int], sources: list[Copy]) -> None:
+def test_a_copy_waits_for_the_other_running_nodes(down, sources):
     readers = with_files(three_nodes(ORDERS, down=down), {}).readers
     evidence = Evidence(readers, Comparison(), Outages(), UnreadableFiles(), CopySet())
     assert [transfer.source for transfer in evidence.awaited_transfers(THIRD)] == sources
@@ -96,9 +92,7 @@ SETTINGS = {
 
 
 @pytest.mark.parametrize(("unverified", "files", "lacks"), SETTINGS.values(), ids=SETTINGS)
-def test_files_and_verification_decide_whether_a_copy_lacks_settings(
-    unverified: list[Copy], files: list[ShardFile], lacks: bool
-) -> None:
+def test_files_and_verification_decide_whether_a_copy_lacks_settings(unverified, files, lacks):
     readers = with_files(observation(node(0, 1, 2, maps=[ORDERS], files=files)), {}).readers
     evidence = Evidence(readers, Comparison(), Outages(), UnreadableFiles(), CopySet(unverified))
     assert evidence.facts_of(FIRST).lacks_settings == lacks

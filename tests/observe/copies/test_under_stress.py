@@ -7,7 +7,7 @@ too early nor wait forever.
 import pytest
 
 from couchdiscover.observe.copies import watch as copy_watch
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import ANN_ONLY, of_copies, paths_by_pod, write
@@ -20,15 +20,14 @@ from tests.support.setups.nodes import (
     put,
     send_request,
 )
-from tests.support.setups.sandbox import Sandbox
 
 pytestmark = pytest.mark.slow
 
 MAINTENANCE = "/_node/_local/_config/couchdb/maintenance_mode"
 
 
-def break_files(sandbox: Sandbox, database: str, *pods: str) -> None:
-    def refuse(pod: str, request: Request) -> Response | None:
+def break_files(sandbox, database, *pods):
+    def refuse(pod, request):
         if pod in pods and "shards" in request.path and f"{database}." in request.path:
             sandbox.network.sleep(1)  # so that few observations fill the time
             return Response(500, {"error": "error", "reason": "eacces"})
@@ -37,7 +36,7 @@ def break_files(sandbox: Sandbox, database: str, *pods: str) -> None:
     intercept(sandbox, refuse)
 
 
-def test_an_unreadable_file_of_a_peer_is_a_warning(make_sandbox: Make) -> None:
+def test_an_unreadable_file_of_a_peer_is_a_warning(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.network.skip(60)
@@ -49,14 +48,14 @@ def test_an_unreadable_file_of_a_peer_is_a_warning(make_sandbox: Make) -> None:
     ended.expect(3, reason="copies_unreadable")
 
 
-def test_an_unreadable_only_copy_is_not_verified(make_sandbox: Make) -> None:
+def test_an_unreadable_only_copy_is_not_verified(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     put(sandbox, "couchdb-0", "/orders?n=1&q=1")
     break_files(sandbox, "orders", *sandbox.pods)
     assert [run(sandbox, command).code for command in ("check", "run")] == [3, 3]
 
 
-def test_a_node_in_maintenance_does_not_wait_for_an_unreadable_source(make_sandbox: Make) -> None:
+def test_a_node_in_maintenance_does_not_wait_for_an_unreadable_source(make_sandbox):
     """One damaged file must not keep the whole node in maintenance mode."""
     sandbox = form_cluster(make_sandbox(2))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -72,7 +71,7 @@ def test_a_node_in_maintenance_does_not_wait_for_an_unreadable_source(make_sandb
     assert ask(sandbox, "couchdb-1", MAINTENANCE) == "false"
 
 
-def test_a_peer_that_misses_a_request_does_not_release_a_pod(make_sandbox: Make) -> None:
+def test_a_peer_that_misses_a_request_does_not_release_a_pod(make_sandbox):
     sandbox, syncs = form_cluster(make_sandbox(2)), list[str]()
     put(sandbox, "couchdb-0", "/orders")
     sandbox.stop("couchdb-1")
@@ -81,7 +80,7 @@ def test_a_peer_that_misses_a_request_does_not_release_a_pod(make_sandbox: Make)
     sandbox.start("couchdb-1")
     failures = [Response(500, {"error": "timeout", "reason": "busy"})] * 2
 
-    def miss(pod: str, request: Request) -> Response | None:
+    def miss(pod, request):
         if request.path.endswith("/_sync_shards"):
             syncs.append(pod)
         is_due = failures and pod == "couchdb-0" and request.path == "/_membership"
@@ -101,7 +100,7 @@ def test_a_node_is_away_while_a_command_waits(make_sandbox: Make, command: str) 
     sandbox.network.skip(60)
     put(sandbox, "couchdb-2", MAINTENANCE, "nolb")  # any reason for a second observation
 
-    def roll(pod: str, request: Request) -> None:
+    def roll(pod, request):
         nonlocal observations
         if pod != "couchdb-0" or request.path != "/_membership":
             return
@@ -120,9 +119,7 @@ def test_a_node_is_away_while_a_command_waits(make_sandbox: Make, command: str) 
     assert "complete" in ended.last_line
 
 
-def test_checkpoints_that_lag_need_no_step(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_checkpoints_that_lag_need_no_step(make_sandbox, monkeypatch):
     monkeypatch.setattr(copy_watch, "COMPARED_AT_ONCE", 1)
     sandbox = form_cluster(make_sandbox(3))
     sandbox.network.skip(60)
@@ -132,7 +129,7 @@ def test_checkpoints_that_lag_need_no_step(
     assert [run(sandbox, word).code for word in ("check", "plan", "--timeout=0")] == [0, 0, 0]
 
 
-def test_the_other_copies_are_in_another_statefulset(make_sandbox: Make) -> None:
+def test_the_other_copies_are_in_another_statefulset(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     name = make_sandbox(1, statefulset="zone-b", beside=sandbox).nodes["zone-b-0"].name
     put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{name}", {})
@@ -146,7 +143,7 @@ def test_the_other_copies_are_in_another_statefulset(make_sandbox: Make) -> None
         assert ended.json["not_checked"] == []
 
 
-def test_a_pod_with_a_new_volume_stays_out_without_the_kubernetes_api(make_sandbox: Make) -> None:
+def test_a_pod_with_a_new_volume_stays_out_without_the_kubernetes_api(make_sandbox):
     """Its node becomes a member within seconds, long before it has the documents."""
     sandbox, down = form_cluster(make_sandbox(2)), Response(503, {"kind": "Status"})
     sandbox.lose_volume("couchdb-1")
@@ -159,7 +156,7 @@ def test_a_pod_with_a_new_volume_stays_out_without_the_kubernetes_api(make_sandb
         ended.expect(code)
 
 
-def test_all_ranges_decide_on_the_permissions(make_sandbox: Make) -> None:
+def test_all_ranges_decide_on_the_permissions(make_sandbox):
     """With two copies a range has one source, and couchdb-0 has missed a revocation."""
     sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?n=2&q=3")
@@ -172,7 +169,7 @@ def test_all_ranges_decide_on_the_permissions(make_sandbox: Make) -> None:
     assert of_copies(sandbox, "orders", "_security").count({}) == 2
 
 
-def test_permissions_that_a_pod_has_missed_are_reported(make_sandbox: Make) -> None:
+def test_permissions_that_a_pod_has_missed_are_reported(make_sandbox):
     """The pod's default permissions could also be a revocation that the other node has missed."""
     sandbox = form_cluster(make_sandbox(2))
     sandbox.stop("couchdb-1")
@@ -183,14 +180,14 @@ def test_permissions_that_a_pod_has_missed_are_reported(make_sandbox: Make) -> N
     assert "different permissions: orders" in str(run(sandbox, pod="couchdb-1").json["warnings"])
 
 
-def test_a_revocation_during_the_refill_holds(make_sandbox: Make) -> None:
+def test_a_revocation_during_the_refill_holds(make_sandbox):
     sandbox, writes = form_cluster(make_sandbox(2)), 0
     put(sandbox, "couchdb-0", "/orders?q=1")
     put(sandbox, "couchdb-0", "/orders/_security", {})
     sandbox.lose_volume("couchdb-1")
     sandbox.network.skip(60)
 
-    def revoke(pod: str, request: Request) -> None:
+    def revoke(pod, request):
         nonlocal writes
         is_own = pod == "couchdb-1" and "orders." in request.path
         if is_own and request.method == "PUT" and request.path.endswith("/_security"):
@@ -203,9 +200,7 @@ def test_a_revocation_during_the_refill_holds(make_sandbox: Make) -> None:
     assert of_copies(sandbox, "orders", "_security") == [ANN_ONLY] * 2
 
 
-def test_a_refill_in_maintenance_mode_ends_although_a_checkpoint_changes(
-    make_sandbox: Make,
-) -> None:
+def test_a_refill_in_maintenance_mode_ends_although_a_checkpoint_changes(make_sandbox):
     sandbox, path = form_cluster(make_sandbox(3)), "/orders/_local/checkpoint"
     put(sandbox, "couchdb-0", "/orders?q=1")
     put(sandbox, "couchdb-0", path, {})
@@ -213,7 +208,7 @@ def test_a_refill_in_maintenance_mode_ends_although_a_checkpoint_changes(
     sandbox.network.skip(60)
     put(sandbox, "couchdb-2", MAINTENANCE, "true")
 
-    def update(pod: str, request: Request) -> None:
+    def update(pod, request):
         if pod == "couchdb-0" and request.path == "/_membership":
             put(sandbox, "couchdb-1", path, ask(sandbox, "couchdb-1", path))
 
@@ -221,12 +216,12 @@ def test_a_refill_in_maintenance_mode_ends_although_a_checkpoint_changes(
     assert run(sandbox, pod="couchdb-2").code == 0
 
 
-def test_the_push_to_an_added_copy_is_lost(make_sandbox: Make) -> None:
+def test_the_push_to_an_added_copy_is_lost(make_sandbox):
     """CouchDB creates the file anyway. If ``run`` succeeded, a later move would wait forever."""
     sandbox, lost = form_cluster(make_sandbox(1)), list[str]()
     sandbox.scale(2)
 
-    def lose_push(_pod: str, request: Request) -> Response | None:
+    def lose_push(_pod, request):
         if request.path != "/_users/_sync_shards" or lost:
             return None
         lost.append(request.path)

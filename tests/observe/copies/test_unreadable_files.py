@@ -5,7 +5,7 @@ For example, a damaged file can still report its document counts.
 
 import pytest
 
-from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, NoAnswer
+from couchdiscover.couch.answers import BrokenAnswer, NoAnswer
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.observe.copies.outages import GRACE_SECONDS
 from couchdiscover.observe.copies.unreadable_files import BROKE_OFF, UnreadableFiles
@@ -18,7 +18,7 @@ REASON = "badmatch: file_corruption"
 
 
 @pytest.fixture
-def nodes() -> FakeNodes:
+def nodes():
     return FakeNodes(observation(node(0, 1, maps=[SHOP]), node(1, 0, maps=[SHOP]), size=2))
 
 
@@ -34,9 +34,7 @@ def nodes() -> FakeNodes:
         pytest.param(REFUSED, GRACE_SECONDS, None, id="a refused login proves nothing"),
     ],
 )
-def test_only_a_lasting_error_makes_a_file_unreadable(
-    nodes: FakeNodes, failure: CouchFailure, seconds: float, reason: str | None
-) -> None:
+def test_only_a_lasting_error_makes_a_file_unreadable(nodes, failure, seconds, reason):
     nodes[0].failures["shop"] = failure
     files = UnreadableFiles()
     for now in (0, seconds):
@@ -47,9 +45,7 @@ def test_only_a_lasting_error_makes_a_file_unreadable(
 
 
 @pytest.mark.parametrize("ordinal", [0, 1], ids=["source", "target"])
-def test_a_damaged_file_that_tells_its_counts_fails_until_it_is_repaired(
-    nodes: FakeNodes, ordinal: int
-) -> None:
+def test_a_damaged_file_that_tells_its_counts_fails_until_it_is_repaired(nodes, ordinal):
     nodes[ordinal].failures["_changes"] = DAMAGED
     files = UnreadableFiles(grace=0)
     files.probe(nodes.readers, [], {PUSH: 0})
@@ -60,7 +56,7 @@ def test_a_damaged_file_that_tells_its_counts_fails_until_it_is_repaired(
     assert not files.failing
 
 
-def test_a_missing_file_is_not_damaged(nodes: FakeNodes) -> None:
+def test_a_missing_file_is_not_damaged(nodes):
     nodes[1].remove("shop")
     files = UnreadableFiles(grace=0)
     files.probe(nodes.readers, [], {PUSH: 0})

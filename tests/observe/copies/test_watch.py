@@ -8,15 +8,15 @@ from collections.abc import Callable
 
 import pytest
 
-from couchdiscover.cluster.copy_states import CopyState, CopyStates
-from couchdiscover.couch.file_sets import CopySet, FileGroup, FileSet, group_by_answers
+from couchdiscover.cluster.copy_states import CopyState
+from couchdiscover.couch.file_sets import FileGroup, FileSet, group_by_answers
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.observe.copies import comparison
 from couchdiscover.observe.copies import watch as copy_watch
 from couchdiscover.observe.copies.evidence import Evidence
 from couchdiscover.observe.copies.states import Facts
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import QUICK, Make, has_equal_copies, put
+from tests.support.setups.nodes import QUICK, has_equal_copies, put
 
 NAMES = [f"db{number}" for number in range(7)]
 
@@ -24,12 +24,10 @@ Judge = Callable[[Facts], CopyState]
 
 
 @pytest.mark.slow
-def test_a_lost_volume_with_more_copies_than_are_watched(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_lost_volume_with_more_copies_than_are_watched(make_sandbox, monkeypatch):
     judge_all = Evidence.judge_all
 
-    def judge_each_too(evidence: Evidence, copies: CopySet, judge: Judge) -> CopyStates:
+    def judge_each_too(evidence, copies, judge):
         states = judge_all(evidence, copies, judge)
         assert {**states} == {copy: judge(evidence.facts_of(copy)) for copy in copies}
         return states
@@ -54,12 +52,12 @@ def test_a_lost_volume_with_more_copies_than_are_watched(
     assert all(has_equal_copies(sandbox, name) for name in NAMES)
 
 
-def test_files_share_a_result_only_if_each_question_has_the_same_answer() -> None:
+def test_files_share_a_result_only_if_each_question_has_the_same_answer():
     low, high = "00000000-7fffffff", "80000000-ffffffff"
     files = [ShardFile(name, range_, ".1") for name in NAMES for range_ in (low, high)]
     some, others = FileSet(files[:5]), FileSet(files[3::4])
 
-    def ask(group: FileGroup) -> tuple[bool, ...]:
+    def ask(group):
         is_last = group.is_true(lambda file: file.database == NAMES[-1])
         return is_last, group.is_in(some) or group.is_in(others, high)
 

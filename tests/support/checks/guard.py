@@ -325,12 +325,12 @@ class Guard:
         if known is not None and document.get("_deleted"):
             return _check_deleted_duplicate(known, document["_rev"])
         old = known.winner.body if known is not None else {}
-        for hash_range, names in document["by_range"].items():  # type: ignore[attr-defined]
+        for hash_range, names in document["by_range"].items():
             changed = {*names} ^ {*old.get("by_range", {}).get(hash_range, ())}
             if "couchdiscover" in {*old, *document} and len({*changed} & self._nodes.keys()) > 1:
                 return f"changes {changed} at once"
-        suffix = "".join(map(chr, document["shard_suffix"]))  # type: ignore[call-overload]
-        for hash_range, names in document["by_range"].items():  # type: ignore[attr-defined]
+        suffix = "".join(map(chr, document["shard_suffix"]))
+        for hash_range, names in document["by_range"].items():
             path = f"shards/{hash_range}/{document['_id']}{suffix}"
             real = {name for name in names if not name.endswith("@255.255.255.255")}
             before = {*old.get("by_range", {}).get(hash_range, ())}

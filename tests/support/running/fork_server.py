@@ -110,7 +110,7 @@ def accelerate(pauses: float) -> None:
         sleep(seconds * pauses)
         paused += seconds
 
-    time.sleep = pause  # type: ignore[assignment]
+    time.sleep = pause
     time.monotonic = lambda: monotonic() + paused * (1 - pauses)
     os.environ.setdefault("COUCHDISCOVER_REQUEST_TIMEOUT", REQUEST_TIMEOUT)
     extend_deadline(pause, lambda: monotonic() * WORK + paused * (1 - pauses * WORK))
@@ -127,8 +127,8 @@ def extend_deadline(pause: Callable[[float], None], now: Callable[[], float]) ->
     def cap_work(self: Deadline, seconds: float) -> float:
         return cap(self, seconds * WORK) / WORK
 
-    Deadline.__init__ = create_slow  # type: ignore[assignment, method-assign]
-    Deadline.cap = cap_work  # type: ignore[method-assign]
+    Deadline.__init__ = create_slow
+    Deadline.cap = cap_work
 
 
 def run_command(arguments: Sequence[str]) -> NoReturn:
@@ -208,7 +208,7 @@ def accelerate_demo(pauses: float) -> None:
             os.close(number)
         return ForkedProcess(status_reader)
 
-    demo_command.start = start  # type: ignore[assignment]
+    demo_command.start = start
 
 
 def serve(orders: socket.socket, pauses: float) -> NoReturn:

@@ -28,7 +28,7 @@ def hurry(skipped: "memoryview[float]") -> None:
             seconds *= PAUSES
         sleep(seconds)
 
-    time.sleep = pause  # type: ignore[assignment]
+    time.sleep = pause
     time.monotonic = lambda: monotonic() + skipped[0]
     time.time = lambda: wall() + skipped[0]
 

@@ -10,7 +10,7 @@ import pytest
 from tests.support.checks.promises import Promises
 from tests.support.running.runs import call_after_requests, run
 from tests.support.setups.documents import ANN_ONLY
-from tests.support.setups.nodes import Make, ask, put, start_pod, stop_pods
+from tests.support.setups.nodes import ask, put, start_pod, stop_pods
 from tests.support.setups.orders import (
     FIRST,
     POD,
@@ -19,13 +19,12 @@ from tests.support.setups.orders import (
     local_values,
     with_local_documents,
 )
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import configure
 
 pytestmark = pytest.mark.slow
 
 
-def refill_while_a_peer_is_down(make: Make) -> Sandbox:
+def refill_while_a_peer_is_down(make):
     sandbox = with_local_documents(make)
     stop_pods(sandbox, FIRST)
     sandbox.lose_volume(POD)
@@ -33,7 +32,7 @@ def refill_while_a_peer_is_down(make: Make) -> Sandbox:
     return sandbox
 
 
-def test_an_ordinary_restart_begins_no_maintenance_mode(make_sandbox: Make) -> None:
+def test_an_ordinary_restart_begins_no_maintenance_mode(make_sandbox):
     sandbox = refill_while_a_peer_is_down(make_sandbox)
     start_pod(sandbox, FIRST)
     run(sandbox, pod=FIRST).expect(0)
@@ -41,7 +40,7 @@ def test_an_ordinary_restart_begins_no_maintenance_mode(make_sandbox: Make) -> N
     assert "close_node" not in run(sandbox, pod=POD).step_kinds
 
 
-def test_run_undoes_no_write_that_two_copies_have_acknowledged(make_sandbox: Make) -> None:
+def test_run_undoes_no_write_that_two_copies_have_acknowledged(make_sandbox):
     sandbox = refill_while_a_peer_is_down(make_sandbox)
     put(sandbox, POD, "/orders/_local/cursor", {"at": 2})
     ask(sandbox, POD, "/orders/_local/lock?rev=0-1", "DELETE")
@@ -52,7 +51,7 @@ def test_run_undoes_no_write_that_two_copies_have_acknowledged(make_sandbox: Mak
     assert local_values(sandbox, POD) == {"cursor": 2}
 
 
-def test_what_was_skipped_is_named_once(make_sandbox: Make) -> None:
+def test_what_was_skipped_is_named_once(make_sandbox):
     sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/orders/_purged_infos_limit", 7)
     stop_pods(sandbox, FIRST)
@@ -66,12 +65,12 @@ def test_what_was_skipped_is_named_once(make_sandbox: Make) -> None:
     assert file_on(sandbox, POD).settings["_purged_infos_limit"] == 7
 
 
-def test_a_job_that_has_waited_meanwhile_brings_nothing_back(make_sandbox: Make) -> None:
+def test_a_job_that_has_waited_meanwhile_brings_nothing_back(make_sandbox):
     sandbox = refill_while_a_peer_is_down(make_sandbox)
     local = sandbox.node(POD).volume.dbs.local
     marker = local.pop("couchdiscover")  # the Job begins right before the pod's run ends
 
-    def go_on() -> None:
+    def go_on():
         local["couchdiscover"] = marker
         sandbox.ask(POD, "DELETE", "/orders/_local/lock")
         start_pod(sandbox, FIRST)
@@ -82,9 +81,7 @@ def test_a_job_that_has_waited_meanwhile_brings_nothing_back(make_sandbox: Make)
 
 
 @pytest.mark.parametrize("fault", ["open to all", "outdated local document", "nolb"])
-def test_the_check_behind_all_tests_objects_to_a_wrong_value(
-    make_sandbox: Make, fault: str
-) -> None:
+def test_the_check_behind_all_tests_objects_to_a_wrong_value(make_sandbox, fault):
     sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/orders/_security", ANN_ONLY)
     sandbox.lose_volume(POD)
@@ -101,7 +98,7 @@ def test_the_check_behind_all_tests_objects_to_a_wrong_value(
         promises.check(ended)
 
 
-def test_a_warning_excuses_only_its_own_subject(make_sandbox: Make) -> None:
+def test_a_warning_excuses_only_its_own_subject(make_sandbox):
     sandbox = with_local_documents(make_sandbox)
     put(sandbox, FIRST, "/other?q=1")
     # With three different values, including the new file's default, CouchDB's vote has no result.

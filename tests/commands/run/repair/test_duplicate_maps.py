@@ -7,19 +7,17 @@ conflict.
 
 import pytest
 
-from couchdiscover_sandbox.couchdb.documents import Document, Revision
-from couchdiscover_sandbox.couchdb.volume import File
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.couchdb.documents import Document
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, intercept, put, send_request, start_pod, stop_pods
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, intercept, put, send_request, start_pod, stop_pods
 from tests.support.setups.shard_files import start_on_volumes
 
 SHARD_MAP = "/_node/_local/_dbs/orders"
 CONFLICTING = "shard_maps_conflicting"
 
 
-def cluster_with_duplicate(make: Make, nodes: int = 3) -> Sandbox:
+def cluster_with_duplicate(make, nodes=3):
     """Returns a cluster in which the shard map of ``orders`` has two equal revisions."""
     sandbox = form_cluster(make(nodes))
     put(sandbox, "couchdb-0", "/orders?q=1")
@@ -33,31 +31,31 @@ def cluster_with_duplicate(make: Make, nodes: int = 3) -> Sandbox:
     return sandbox
 
 
-def forget_shard_map(dbs: File) -> None:
+def forget_shard_map(dbs):
     dbs.purge("orders", [leaf.name for leaf in dbs.docs["orders"].leaves])
 
 
-def live_revisions(sandbox: Sandbox, pod: str) -> list[Revision]:
+def live_revisions(sandbox, pod):
     return [leaf for leaf in sandbox.node(pod).dbs.docs["orders"].leaves if not leaf.deleted]
 
 
-def count_revisions(sandbox: Sandbox) -> set[int]:
+def count_revisions(sandbox):
     """Returns how many revisions of the shard map the nodes have, apart from deleted ones."""
     return {len(live_revisions(sandbox, pod)) for pod in sandbox.pods}
 
 
-def assert_resolved(sandbox: Sandbox) -> None:
+def assert_resolved(sandbox):
     sandbox.network.skip(10)
     assert count_revisions(sandbox) == {1}
     assert ask(sandbox, "couchdb-0", "/orders/first")["amount"] == 1
 
 
-def is_deletion(request: Request) -> bool:
+def is_deletion(request):
     return request.path.endswith("/_dbs/_bulk_docs") and b"duplicate" in request.body
 
 
 @pytest.mark.parametrize("pod", [None, "couchdb-2"])
-def test_check_accepts_a_duplicate_and_run_deletes_it(make_sandbox: Make, pod: str | None) -> None:
+def test_check_accepts_a_duplicate_and_run_deletes_it(make_sandbox, pod):
     sandbox = cluster_with_duplicate(make_sandbox)
     winner = live_revisions(sandbox, "couchdb-0")[0]
     for command in ("check", "plan"):
@@ -68,7 +66,7 @@ def test_check_accepts_a_duplicate_and_run_deletes_it(make_sandbox: Make, pod: s
     assert live_revisions(sandbox, "couchdb-0") == [winner]
 
 
-def test_a_different_revision_beside_a_duplicate_is_refused(make_sandbox: Make) -> None:
+def test_a_different_revision_beside_a_duplicate_is_refused(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox)
     body = {**live_revisions(sandbox, "couchdb-0")[0].body, "props": {"partitioned": True}}
     for pod in sandbox.pods:
@@ -79,7 +77,7 @@ def test_a_different_revision_beside_a_duplicate_is_refused(make_sandbox: Make) 
 
 
 @pytest.mark.parametrize(("status", "code"), [(404, 3), (500, 4)])
-def test_an_unread_revision_is_not_a_duplicate(make_sandbox: Make, status: int, code: int) -> None:
+def test_an_unread_revision_is_not_a_duplicate(make_sandbox, status, code):
     sandbox = cluster_with_duplicate(make_sandbox)
     failure = Response(status, {"error": "error", "reason": "of the test"})
     intercept(sandbox, lambda _, request: failure if "rev" in request.query else None)
@@ -87,7 +85,7 @@ def test_an_unread_revision_is_not_a_duplicate(make_sandbox: Make, status: int, 
     assert count_revisions(sandbox) == {2}
 
 
-def test_a_failed_deletion_is_a_warning_and_the_next_run_repeats_it(make_sandbox: Make) -> None:
+def test_a_failed_deletion_is_a_warning_and_the_next_run_repeats_it(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox)
     intercept(sandbox, lambda _, request: Wire(reset=True) if is_deletion(request) else None)
     ended = run(sandbox)
@@ -98,10 +96,10 @@ def test_a_failed_deletion_is_a_warning_and_the_next_run_repeats_it(make_sandbox
     assert_resolved(sandbox)
 
 
-def test_another_run_deletes_the_duplicate_first(make_sandbox: Make) -> None:
+def test_another_run_deletes_the_duplicate_first(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox)
 
-    def delete_through_another_node(pod: str, request: Request) -> None:
+    def delete_through_another_node(pod, request):
         if pod == "couchdb-0" and is_deletion(request):
             ask(sandbox, "couchdb-1", request.path, "POST", request.json())
 
@@ -112,7 +110,7 @@ def test_another_run_deletes_the_duplicate_first(make_sandbox: Make) -> None:
     assert_resolved(sandbox)
 
 
-def test_a_node_that_was_away_does_not_bring_the_duplicate_back(make_sandbox: Make) -> None:
+def test_a_node_that_was_away_does_not_bring_the_duplicate_back(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox)
     stop_pods(sandbox, "couchdb-2")
     run(sandbox, pod="couchdb-0").expect(0)
@@ -123,9 +121,7 @@ def test_a_node_that_was_away_does_not_bring_the_duplicate_back(make_sandbox: Ma
 
 
 @pytest.mark.parametrize("runs_first", [False, True])
-def test_the_database_can_be_deleted_and_created_again(
-    make_sandbox: Make, *, runs_first: bool
-) -> None:
+def test_the_database_can_be_deleted_and_created_again(make_sandbox, *, runs_first):
     sandbox = cluster_with_duplicate(make_sandbox)
     if runs_first:
         run(sandbox).expect(0)
@@ -137,16 +133,14 @@ def test_the_database_can_be_deleted_and_created_again(
     assert_resolved(sandbox)
 
 
-def test_a_drain_does_not_turn_a_duplicate_into_a_conflict(make_sandbox: Make) -> None:
+def test_a_drain_does_not_turn_a_duplicate_into_a_conflict(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox, 4)
     run(sandbox, "drain", "--replicas=3").expect(0)
     assert_resolved(sandbox)
 
 
 @pytest.mark.slow
-def test_a_move_does_not_mistake_a_deleted_duplicate_for_a_deleted_database(
-    make_sandbox: Make,
-) -> None:
+def test_a_move_does_not_mistake_a_deleted_duplicate_for_a_deleted_database(make_sandbox):
     """The move edits the lower revision, and only then learns that another run has deleted it."""
     sandbox = cluster_with_duplicate(make_sandbox, 4)
     _, loser = live_revisions(sandbox, "couchdb-0")
@@ -156,7 +150,7 @@ def test_a_move_does_not_mistake_a_deleted_duplicate_for_a_deleted_database(
     for dbs in files:
         dbs.put(Document("orders", (loser,)))
 
-    def replicate_after_the_first_edit(_pod: str, _request: Request) -> None:
+    def replicate_after_the_first_edit(_pod, _request):
         if files[0].docs["orders"].winner.name != loser.name:
             for dbs in files:
                 dbs.merge(with_deletion)
@@ -171,9 +165,7 @@ def test_a_move_does_not_mistake_a_deleted_duplicate_for_a_deleted_database(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_replicated", [True, False])
-def test_adopt_does_not_turn_a_duplicate_into_a_conflict(
-    make_sandbox: Make, *, is_replicated: bool
-) -> None:
+def test_adopt_does_not_turn_a_duplicate_into_a_conflict(make_sandbox, *, is_replicated):
     """If the snapshots were taken before replication, each volume has only its own revision."""
     sandbox = cluster_with_duplicate(make_sandbox)
     winner, loser = live_revisions(sandbox, "couchdb-0")
@@ -186,7 +178,7 @@ def test_adopt_does_not_turn_a_duplicate_into_a_conflict(
     assert_resolved(restored)
 
 
-def test_a_node_that_has_only_its_own_revision_can_join(make_sandbox: Make) -> None:
+def test_a_node_that_has_only_its_own_revision_can_join(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox)
     winner, loser = live_revisions(sandbox, "couchdb-0")
     for pod in sandbox.pods:
@@ -204,7 +196,7 @@ def test_a_node_that_has_only_its_own_revision_can_join(make_sandbox: Make) -> N
 
 @pytest.mark.moves
 @pytest.mark.slow
-def test_real_nodes_need_no_operator_for_a_duplicate(real_sandbox: Make) -> None:
+def test_real_nodes_need_no_operator_for_a_duplicate(real_sandbox):
     """One database with a duplicate is deleted, and the other one is moved."""
     sandbox = form_cluster(real_sandbox(4, ini={"chttpd_auth": {"iterations": "10"}}))
     for database in ("orders", "deleted"):

@@ -8,11 +8,9 @@ import time
 
 import pytest
 
-from couchdiscover_sandbox.http import Request
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.documents import ANN_ONLY, of_copies
-from tests.support.setups.nodes import Make, ask, finish_setup, intercept, put
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.nodes import ask, finish_setup, intercept, put
 from tests.support.setups.situations import configure, restart_with_own_name
 
 FIRST = "couchdb-0"
@@ -26,14 +24,12 @@ SETTINGS = [
 ]
 
 
-def copies_by_range(sandbox: Sandbox, database: str) -> set[int]:
+def copies_by_range(sandbox, database):
     return {len(names) for names in ask(sandbox, FIRST, f"/{database}/_shards")["shards"].values()}
 
 
 @pytest.mark.parametrize(("setting", "value"), SETTINGS)
-def test_run_leaves_a_database_with_its_own_setting_to_rebalance(
-    make_sandbox: Make, setting: str, value: object
-) -> None:
+def test_run_leaves_a_database_with_its_own_setting_to_rebalance(make_sandbox, setting, value):
     sandbox = form_cluster(make_sandbox(1))
     put(sandbox, FIRST, f"/_users/{setting}", value)
     before = ask(sandbox, FIRST, f"/_users/{setting}")
@@ -48,7 +44,7 @@ def test_run_leaves_a_database_with_its_own_setting_to_rebalance(
 
 
 @pytest.mark.moves
-def test_a_scale_up_from_one_node_keeps_the_permissions(newest_or_real: Make) -> None:
+def test_a_scale_up_from_one_node_keeps_the_permissions(newest_or_real):
     sandbox = form_cluster(newest_or_real(1))
     configure(sandbox, [FIRST], "couchdb/users_db_security_editable", "true")
     securities = {"_users": {}, "_replicator": ANN_ONLY}
@@ -62,11 +58,11 @@ def test_a_scale_up_from_one_node_keeps_the_permissions(newest_or_real: Make) ->
         assert of_copies(sandbox, name, "_security") == [security] * 6
 
 
-def test_a_setting_that_arrives_after_the_observation_is_kept(make_sandbox: Make) -> None:
+def test_a_setting_that_arrives_after_the_observation_is_kept(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     sandbox.scale(3)
 
-    def set_before_the_edit(_pod: str, request: Request) -> None:
+    def set_before_the_edit(_pod, request):
         if request.path.startswith("/_users/_all_docs"):
             sandbox.ask(FIRST, "PUT", "/_users/_security", ANN_ONLY)
 
@@ -75,7 +71,7 @@ def test_a_setting_that_arrives_after_the_observation_is_kept(make_sandbox: Make
     assert copies_by_range(sandbox, "_users") == {1}
 
 
-def test_a_public_database_is_empty_if_new_files_are_public_too(make_sandbox: Make) -> None:
+def test_a_public_database_is_empty_if_new_files_are_public_too(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     put(sandbox, FIRST, "/_users/_security", {})
     sandbox.scale(3)
@@ -84,7 +80,7 @@ def test_a_public_database_is_empty_if_new_files_are_public_too(make_sandbox: Ma
     assert [copies_by_range(sandbox, name) for name in ("_users", "_replicator")] == [{3}, {1}]
 
 
-def test_no_copy_is_added_if_new_files_would_get_other_permissions(make_sandbox: Make) -> None:
+def test_no_copy_is_added_if_new_files_would_get_other_permissions(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     configure(sandbox, [FIRST], "couchdb/default_security", "everyone")
     put(sandbox, FIRST, "/_users/_security", {})
@@ -93,9 +89,7 @@ def test_no_copy_is_added_if_new_files_would_get_other_permissions(make_sandbox:
     assert copies_by_range(sandbox, "_users") == {1}
 
 
-def test_a_renamed_new_node_joins_although_a_script_has_set_its_permissions(
-    make_sandbox: Make,
-) -> None:
+def test_a_renamed_new_node_joins_although_a_script_has_set_its_permissions(make_sandbox):
     """The node still lists its old name as a member, which does not make it part of a cluster."""
     sandbox = make_sandbox(2, pod_options={"couchdb-1": {"name": "couchdb@127.0.0.1"}})
     finish_setup(sandbox, "couchdb-1")
@@ -104,7 +98,7 @@ def test_a_renamed_new_node_joins_although_a_script_has_set_its_permissions(
     run(sandbox).expect(0)
 
 
-def test_a_new_node_joins_although_a_script_has_set_its_permissions(make_sandbox: Make) -> None:
+def test_a_new_node_joins_although_a_script_has_set_its_permissions(make_sandbox):
     """The cluster's ``_users`` replaces the new node's, so the cluster's clients see no change."""
     sandbox = form_cluster(make_sandbox(3))
     before = ask(sandbox, FIRST, "/_users/_security")

@@ -4,7 +4,6 @@ What could go wrong: a node opens with an indexer that builds nothing, a user's 
 other pods report our values as a difference, or a node opens before an index has had its turn.
 """
 
-from collections.abc import Mapping
 from functools import partial
 from itertools import count
 from urllib.parse import quote
@@ -12,15 +11,13 @@ from urllib.parse import quote
 import pytest
 
 from couchdiscover.observe.copies.index_wait import INDEXER_DELAY
-from couchdiscover_sandbox.http import Request, Response, Wire
-from couchdiscover_sandbox.testbed import Proceed
 from tests.support.checks.guard import Guard
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.running.scheduler import Load, Scheduler
 from tests.support.setups.documents import write
 from tests.support.setups.indexes import count_missing_rows, numbered_view
 from tests.support.setups.large_database import MANGO_INDEX, document, store
-from tests.support.setups.nodes import Make, ask, put, stop_pods
+from tests.support.setups.nodes import ask, put, stop_pods
 from tests.support.setups.orders import FIRST, POD, SECOND
 from tests.support.waiting import repeating, wait_until
 
@@ -33,7 +30,7 @@ class Indexer:
     Like CouchDB's, it makes a pass only if it has channels, and notices new ones only if woken.
     """
 
-    def __init__(self, make: Make, limits: Mapping[str, str]) -> None:
+    def __init__(self, make, limits):
         self.sandbox = sandbox = form_cluster(make(3))
         self.limits = limits
         put(sandbox, FIRST, "/orders?q=2")
@@ -49,22 +46,22 @@ class Indexer:
                 sandbox.node(pod).config.set("ken", key, value, persist=False)
         self.guard = Guard(sandbox, self._answer)
 
-    def _open_indexes(self, pod: str) -> None:
+    def _open_indexes(self, pod):
         for path, file in self.sandbox.node(pod).volume.shards.items():
             for name in ("app", "other", "third", "fourth") if "/orders." in path else ():
                 body = {"ddoc_id": f"_design/{name}", "purge_seq": 0}
                 file.put_local(f"purge-mrview-{name}", body)
 
     @property
-    def settings(self) -> Mapping[str, str]:
+    def settings(self):
         return self.sandbox.node(POD).config.sections.get("ken", {})
 
     @property
-    def channels(self) -> int:
+    def channels(self):
         values = {"batch_channels": "20", "incremental_channels": "80", **self.settings}
         return sum(map(int, values.values()))
 
-    def _answer(self, pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def _answer(self, pod, request, proceed):
         answer = proceed()
         if (
             (pod, request.method) == (POD, "DELETE")
@@ -74,24 +71,22 @@ class Indexer:
             self._open_indexes(POD)
         return answer
 
-    def fill(self) -> None:
+    def fill(self):
         """Lets CouchDB replicate the documents."""
         self.sandbox.resume_replication(POD)
 
-    def rest(self) -> None:
+    def rest(self):
         """Lets a run begin the refill, and time out."""
         run(self.sandbox, "--timeout=3s", pod=POD).expect(4)
         assert self.channels <= 0
 
-    def check_is_usual(self) -> None:
+    def check_is_usual(self):
         assert self.sandbox.node(POD).maintenance != "true"
         assert (self.settings, self.guard.harmful) == (self.limits, [])
 
 
 @pytest.mark.parametrize("limits", [{}, OWN_LIMITS], ids=["default limits", "own limits"])
-def test_the_indexer_rests_until_the_documents_are_there(
-    make_sandbox: Make, limits: dict[str, str]
-) -> None:
+def test_the_indexer_rests_until_the_documents_are_there(make_sandbox, limits):
     indexer = Indexer(make_sandbox, limits)
     indexer.rest()
     assert "[ken]" not in str(run(indexer.sandbox, "check").json)
@@ -103,13 +98,13 @@ def test_the_indexer_rests_until_the_documents_are_there(
     indexer.check_is_usual()
 
 
-def test_an_indexer_without_batch_channels_is_left_alone(make_sandbox: Make) -> None:
+def test_an_indexer_without_batch_channels_is_left_alone(make_sandbox):
     indexer = Indexer(make_sandbox, {"batch_channels": "0"})
     run(indexer.sandbox, "--timeout=3s", pod=POD).expect(4)
     assert indexer.settings == indexer.limits
 
 
-def test_a_job_restores_the_indexer_of_a_node_that_the_user_has_opened(make_sandbox: Make) -> None:
+def test_a_job_restores_the_indexer_of_a_node_that_the_user_has_opened(make_sandbox):
     indexer = Indexer(make_sandbox, OWN_LIMITS)
     indexer.rest()
     put(indexer.sandbox, POD, "/_node/_local/_config/couchdb/maintenance_mode", "false")
@@ -117,7 +112,7 @@ def test_a_job_restores_the_indexer_of_a_node_that_the_user_has_opened(make_sand
     assert indexer.settings == OWN_LIMITS
 
 
-def test_a_limit_that_the_user_sets_during_the_refill_stays(make_sandbox: Make) -> None:
+def test_a_limit_that_the_user_sets_during_the_refill_stays(make_sandbox):
     indexer = Indexer(make_sandbox, {})
     indexer.rest()
     put(indexer.sandbox, POD, "/_node/_local/_config/ken/incremental_channels", "9")
@@ -127,7 +122,7 @@ def test_a_limit_that_the_user_sets_during_the_refill_stays(make_sandbox: Make) 
 
 
 @pytest.mark.parametrize("reason", ["--no-wait-for-copies", "no majority"])
-def test_a_skipped_wait_restores_the_indexer(make_sandbox: Make, reason: str) -> None:
+def test_a_skipped_wait_restores_the_indexer(make_sandbox, reason):
     indexer = Indexer(make_sandbox, OWN_LIMITS)
     indexer.rest()
     indexer.fill()
@@ -139,7 +134,7 @@ def test_a_skipped_wait_restores_the_indexer(make_sandbox: Make, reason: str) ->
 
 
 @pytest.mark.slow
-def test_the_users_limits_return_after_a_kill_at_any_write(make_sandbox: Make) -> None:
+def test_the_users_limits_return_after_a_kill_at_any_write(make_sandbox):
     for writes in count(1):
         indexer = Indexer(make_sandbox, OWN_LIMITS if writes % 2 else {})
         indexer.sandbox.network.later(3, indexer.fill)
@@ -155,9 +150,7 @@ def test_the_users_limits_return_after_a_kill_at_any_write(make_sandbox: Make) -
 @pytest.mark.slow
 @pytest.mark.parametrize("delay", [0.0, 0.02, 0.1, 2.0, 3.1])
 @pytest.mark.parametrize("other", [POD, None], ids=["in the pod", "a Job"])
-def test_two_runs_at_once_restore_the_indexer(
-    make_sandbox: Make, other: str | None, delay: float
-) -> None:
+def test_two_runs_at_once_restore_the_indexer(make_sandbox, other, delay):
     indexer = Indexer(make_sandbox, OWN_LIMITS)
     indexer.sandbox.network.later(3, indexer.fill)
     with Scheduler(indexer.sandbox, Load.BUSY) as scheduler:
@@ -168,11 +161,11 @@ def test_two_runs_at_once_restore_the_indexer(
     indexer.check_is_usual()
 
 
-def test_a_rest_that_arrives_after_the_node_has_opened_is_undone(make_sandbox: Make) -> None:
+def test_a_rest_that_arrives_after_the_node_has_opened_is_undone(make_sandbox):
     indexer = Indexer(make_sandbox, {})
     sandbox = indexer.sandbox
 
-    def open_first(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+    def open_first(_pod, request, proceed):
         if "/ken/" in request.path and request.method == "PUT":
             sandbox.node(POD).config.set("couchdb", "maintenance_mode", "false", persist=False)
         elif request.path.endswith("/_all_dbs"):  # the step is over
@@ -187,7 +180,7 @@ def test_a_rest_that_arrives_after_the_node_has_opened_is_undone(make_sandbox: M
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_refill_of_real_nodes_misses_no_row(real_sandbox: Make) -> None:
+def test_a_refill_of_real_nodes_misses_no_row(real_sandbox):
     """A client writes, the user has own limits, and two design documents share an index."""
     sandbox = form_cluster(real_sandbox(3, ini={"ken": OWN_LIMITS}))
     documents, designs = 2000, [*map(numbered_view, range(6)), MANGO_INDEX]
@@ -216,7 +209,7 @@ def test_a_refill_of_real_nodes_misses_no_row(real_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_copy_that_the_indexer_has_dropped_is_built_anyway(real_sandbox: Make) -> None:
+def test_a_copy_that_the_indexer_has_dropped_is_built_anyway(real_sandbox):
     """A small copy can be filled before the indexer has started. We imitate that by ken.ignore."""
     sandbox = form_cluster(real_sandbox(3))
     put(sandbox, FIRST, "/small?q=4")
@@ -230,7 +223,7 @@ def test_a_copy_that_the_indexer_has_dropped_is_built_anyway(real_sandbox: Make)
     ini.write_text("[ken.ignore]\n" + "".join(f"{path} = true\n" for path in files))
     sandbox.replace(POD, data=False)
 
-    def is_filled() -> bool:
+    def is_filled():
         present = set(ask(sandbox, POD, "/_node/_local/_all_dbs")) & set(files)
         infos = [ask(sandbox, POD, f"/_node/_local/{quote(path, safe='')}") for path in present]
         return sum(info["doc_count"] for info in infos) == len(changes)

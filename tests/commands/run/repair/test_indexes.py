@@ -10,11 +10,10 @@ import pytest
 
 from couchdiscover.observe.copies import index_wait
 from couchdiscover.observe.copies.index_wait import INDEXER_DELAY
-from couchdiscover_sandbox.http import Request, Response, Wire
+from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import form_cluster, run, start
-from tests.support.setups.nodes import Make, ask, intercept, put, stop_pods
+from tests.support.setups.nodes import ask, intercept, put, stop_pods
 from tests.support.setups.orders import FIRST, POD, SECOND, file_on, with_local_documents
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
 VIEW = {
@@ -30,7 +29,7 @@ Build = Callable[[int], tuple[int, int] | None]
 """Returns for a second the number of the running build, and the changes that it has done."""
 
 
-def lose_indexed_volume(make: Make, build: Build) -> Sandbox:
+def lose_indexed_volume(make, build):
     sandbox = with_local_documents(make)
     put(sandbox, FIRST, "/orders/_design/app", VIEW)
     file_on(sandbox, FIRST).put_local("purge-mrview-1", {"ddoc_id": "_design/app", "purge_seq": 0})
@@ -38,7 +37,7 @@ def lose_indexed_volume(make: Make, build: Build) -> Sandbox:
     sandbox.lose_volume(SECOND)
     began = sandbox.network.now()
 
-    def answer(_pod: str, request: Request) -> Response | None:
+    def answer(_pod, request):
         if request.path != "/_active_tasks" or not (
             now := build(int(sandbox.network.now() - began))
         ):
@@ -51,14 +50,12 @@ def lose_indexed_volume(make: Make, build: Build) -> Sandbox:
     return sandbox
 
 
-def test_the_maintenance_mode_ends_after_the_build(
-    make_sandbox: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_maintenance_mode_ends_after_the_build(make_sandbox, monkeypatch):
     """The build takes longer than the wait for an indexer that does nothing."""
     monkeypatch.setattr(index_wait, "INDEXER_DELAY", 3.0)
     modes = list[str | None]()
 
-    def build(_second: int) -> tuple[int, int] | None:
+    def build(_second):
         modes.append(sandbox.node(SECOND).maintenance)
         return (1, 500 * len(modes)) if len(modes) < 10 else None
 
@@ -69,7 +66,7 @@ def test_the_maintenance_mode_ends_after_the_build(
 
 
 @pytest.mark.slow
-def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox: Make) -> None:
+def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox):
     sandbox = lose_indexed_volume(make_sandbox, lambda at: (1, at) if 55 < at < 150 else None)
     began = sandbox.network.now()
     ended = run(sandbox, "--timeout=20s", pod=SECOND).expect(0)
@@ -81,7 +78,7 @@ def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox: Mak
 
 
 @pytest.mark.slow
-def test_a_broken_index_keeps_no_pod_out(make_sandbox: Make) -> None:
+def test_a_broken_index_keeps_no_pod_out(make_sandbox):
     """The build fails and starts over every 8 s."""
     sandbox = lose_indexed_volume(make_sandbox, lambda at: divmod(at, 8))
     ended = run(sandbox, "--timeout=20s", pod=SECOND).expect(0)
@@ -89,8 +86,8 @@ def test_a_broken_index_keeps_no_pod_out(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_the_wait_ends_if_writes_need_this_node(make_sandbox: Make) -> None:
-    def build(at: int) -> tuple[int, int]:
+def test_the_wait_ends_if_writes_need_this_node(make_sandbox):
+    def build(at):
         if at > 10 and sandbox.node(POD).running:
             stop_pods(sandbox, POD)
         return 1, at
@@ -100,7 +97,7 @@ def test_the_wait_ends_if_writes_need_this_node(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox: Make) -> None:
+def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox):
     sandbox = lose_indexed_volume(make_sandbox, lambda _: None)
     intercept(sandbox, lambda _, request: Wire(reset=True) if "_active" in request.path else None)
     for pod in (SECOND, None):
@@ -109,7 +106,7 @@ def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox: Make) -> 
 
 
 @pytest.mark.slow
-def test_a_refill_without_views_asks_for_none(make_sandbox: Make) -> None:
+def test_a_refill_without_views_asks_for_none(make_sandbox):
     sandbox = with_local_documents(make_sandbox)
     sandbox.lose_volume(POD)
     paths = {request.path for request in run(sandbox, pod=POD).expect(0).requests}
@@ -118,13 +115,13 @@ def test_a_refill_without_views_asks_for_none(make_sandbox: Make) -> None:
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_no_view_is_short_on_real_nodes(real_sandbox: Make) -> None:
+def test_no_view_is_short_on_real_nodes(real_sandbox):
     sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
     put(sandbox, FIRST, "/app")
     ask(sandbox, FIRST, "/app/_bulk_docs?w=3", "POST", {"docs": [{}] * 4000})
     put(sandbox, FIRST, "/app/_design/app?w=3", VIEW)
 
-    def counts() -> set[int]:
+    def counts():
         paths = [f"/app/_design/app/_view/all?{query}" for query in ("update=false", "stale=ok")]
         answers = (ask(sandbox, pod, path) for pod in sandbox.pods for path in paths * 5)
         return {sum(row["value"] for row in answer["rows"]) for answer in answers}

@@ -13,7 +13,6 @@ from tests.support.setups.nodes import (
     ANN,
     QUICK,
     USER,
-    Make,
     ask,
     assert_ready,
     create_database_on,
@@ -28,14 +27,13 @@ from tests.support.setups.nodes import (
     stop_pods,
 )
 from tests.support.setups.orders import with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import users_lost
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 
-def assert_recovered(sandbox: Sandbox) -> None:
+def assert_recovered(sandbox):
     """Asserts that the nodes are one cluster with equal copies, and ``run`` changes nothing."""
     ended = run(sandbox)
     ended.expect(0)
@@ -46,7 +44,7 @@ def assert_recovered(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.parametrize("pods", [[None], ["couchdb-2", "couchdb-1", "couchdb-0"]])
-def test_run_ends_once_copies_are_refilled(make_sandbox: Make, pods: list[str | None]) -> None:
+def test_run_ends_once_copies_are_refilled(make_sandbox, pods):
     """Also if all volumes are lost one by one, as in a rollout with a broken StorageClass."""
     sandbox = with_settled_orders(make_sandbox)
     for pod in pods:
@@ -57,7 +55,7 @@ def test_run_ends_once_copies_are_refilled(make_sandbox: Make, pods: list[str | 
     assert_recovered(sandbox)
 
 
-def test_the_only_copy_of_the_users_is_lost(newest_or_real: Make) -> None:
+def test_the_only_copy_of_the_users_is_lost(newest_or_real):
     """After a scale-up from one node. ``run`` must not mistake the lost copy for an empty one."""
     sandbox = users_lost(newest_or_real)
     run(sandbox, pod="couchdb-0").expect(0)
@@ -69,7 +67,7 @@ def test_the_only_copy_of_the_users_is_lost(newest_or_real: Make) -> None:
     run(sandbox, "check").expect(0)
 
 
-def test_the_other_copy_is_on_a_member_that_is_gone_for_good(newest_or_real: Make) -> None:
+def test_the_other_copy_is_on_a_member_that_is_gone_for_good(newest_or_real):
     """Nothing can refill the lost copy, so another ``run`` would not help."""
     sandbox = form_cluster(newest_or_real(3))
     kept, gone = (sandbox.nodes[pod].name for pod in sandbox.pods[1:])
@@ -91,7 +89,7 @@ def test_the_other_copy_is_on_a_member_that_is_gone_for_good(newest_or_real: Mak
     run(sandbox).expect(0)
 
 
-def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox: Make) -> None:
+def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox):
     """The first pod cannot open databases whose copies are on other pods."""
     sandbox = with_settled_orders(make_sandbox, 4, ini={"cluster": {"n": "2"}})
     stop_pods(sandbox, *sandbox.pods)
@@ -107,9 +105,7 @@ def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox: Make) -> None
 @pytest.mark.parametrize(
     "answer", [Wire(reset=True), Response(401, {"error": "unauthorized"})], ids=["a reset", "401"]
 )
-def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(
-    make_sandbox: Make, answer: Response | Wire
-) -> None:
+def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(make_sandbox, answer):
     """It cannot see the cluster at first. Once the other pods answer, it joins them."""
     sandbox = with_settled_orders(make_sandbox)
     stop_pods(sandbox, *sandbox.pods[1:])
@@ -129,7 +125,7 @@ def test_a_first_pod_on_a_new_volume_forms_no_second_cluster(
     assert_recovered(sandbox)
 
 
-def test_a_former_member_returns_after_a_database_was_recreated(make_sandbox: Make) -> None:
+def test_a_former_member_returns_after_a_database_was_recreated(make_sandbox):
     """Its shard map is an older revision than the cluster's, and its documents are gone."""
     sandbox = with_settled_orders(make_sandbox)
     volume, name = sandbox.volume("couchdb-2"), sandbox.nodes["couchdb-2"].name
@@ -147,7 +143,7 @@ def test_a_former_member_returns_after_a_database_was_recreated(make_sandbox: Ma
         assert ask(sandbox, pod, "/orders")["doc_count"] == 1
 
 
-def test_a_removed_member_that_gets_shard_maps_joins_again(make_sandbox: Make) -> None:
+def test_a_removed_member_that_gets_shard_maps_joins_again(make_sandbox):
     """CouchDB 3.3 and 3.4 still send it shard maps, so it looks finished but has no data."""
     sandbox = with_settled_orders(make_sandbox, version="3.4.3")
     sandbox.stop("couchdb-2")
@@ -161,7 +157,7 @@ def test_a_removed_member_that_gets_shard_maps_joins_again(make_sandbox: Make) -
     assert_recovered(sandbox)
 
 
-def test_a_database_that_absent_pods_may_have_is_not_created(make_sandbox: Make) -> None:
+def test_a_database_that_absent_pods_may_have_is_not_created(make_sandbox):
     """It was created while this pod was down. A second shard map would cause a conflict."""
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-0")
@@ -173,9 +169,7 @@ def test_a_database_that_absent_pods_may_have_is_not_created(make_sandbox: Make)
 
 
 @pytest.mark.parametrize("half_joined", [False, True])
-def test_a_second_cluster_on_an_old_statefulset_is_reported(
-    make_sandbox: Make, half_joined: bool
-) -> None:
+def test_a_second_cluster_on_an_old_statefulset_is_reported(make_sandbox, half_joined):
     """The StatefulSet is years old, but its volumes are empty."""
     sandbox = make_sandbox(2)
     make_statefulset_old(sandbox)
@@ -192,7 +186,7 @@ def test_a_second_cluster_on_an_old_statefulset_is_reported(
     assert run(sandbox, "--cluster-state=existing").code == 0
 
 
-def test_a_pod_that_another_statefulset_lists_joins_it_again(make_sandbox: Make) -> None:
+def test_a_pod_that_another_statefulset_lists_joins_it_again(make_sandbox):
     """It lost its volume and lists no members. A cluster of its own would cause conflicts."""
     sandbox = make_sandbox(1)
     other = make_sandbox(1, statefulset="zone-b", beside=sandbox)

@@ -6,16 +6,15 @@ The loss must stay visible, but must not make the volume's other copies look los
 import pytest
 
 from tests.support.running.runs import run
-from tests.support.setups.nodes import Make, ask, create_database_on, has_equal_copies, put
+from tests.support.setups.nodes import ask, create_database_on, has_equal_copies, put
 from tests.support.setups.orders import FIRST, SECOND, with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.storage import Storage
 from tests.support.setups.volumes import volume
 
 ONLY_SINGLE = "lost with their volumes: single. Copy only these databases"
 
 
-def with_single_copies(make: Make) -> Sandbox:
+def with_single_copies(make):
     """Returns a cluster in which each node has the only copy of two ranges of ``single``."""
     sandbox = with_settled_orders(make)
     put(sandbox, FIRST, "/single?n=1&q=6")
@@ -26,7 +25,7 @@ def with_single_copies(make: Make) -> Sandbox:
 
 
 @pytest.mark.parametrize("remedy", ["delete", "create again", "accept"])
-def test_each_pod_in_turn_loses_its_volume(make_sandbox: Make, remedy: str) -> None:
+def test_each_pod_in_turn_loses_its_volume(make_sandbox, remedy):
     sandbox = with_single_copies(make_sandbox)
     documents = ask(sandbox, FIRST, "/orders")["doc_count"]
     for pod in reversed(sandbox.pods):
@@ -54,7 +53,7 @@ def test_each_pod_in_turn_loses_its_volume(make_sandbox: Make, remedy: str) -> N
     assert "shards_lost" not in run(sandbox, "check").expect(0).problems
 
 
-def test_a_volume_that_returns_ends_the_loss_of_its_peer(make_sandbox: Make) -> None:
+def test_a_volume_that_returns_ends_the_loss_of_its_peer(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     database = create_database_on(sandbox, {sandbox.node(pod).name for pod in (FIRST, SECOND)})
     put(sandbox, FIRST, f"/{database}/only", {})
@@ -78,7 +77,7 @@ def test_a_volume_that_returns_ends_the_loss_of_its_peer(make_sandbox: Make) -> 
     assert ask(sandbox, FIRST, f"/{database}/_local/cursor")["at"] == 1
 
 
-def test_the_kept_volume_with_the_only_copy_is_not_destroyed(make_sandbox: Make) -> None:
+def test_the_kept_volume_with_the_only_copy_is_not_destroyed(make_sandbox):
     storage = Storage(with_single_copies(make_sandbox))
     old = storage.volume_of(SECOND)
     storage.edit("PersistentVolume", old, {"spec": {"persistentVolumeReclaimPolicy": "Retain"}})

@@ -7,17 +7,17 @@ response `run` did not wait for is taken as proof that a copy has caught up.
 
 import itertools
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import pytest
 
 from couchdiscover.commands.run.repair.apply import pushes
 from couchdiscover_sandbox.couchdb.network import DROP_FROZEN
-from couchdiscover_sandbox.http import Request, Response
+from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod
-from tests.support.setups.nodes import Make, ask, intercept, put
+from tests.support.setups.nodes import ask, intercept, put
 from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
 
@@ -29,15 +29,15 @@ MODE = "/_node/_local/_config/couchdb/maintenance_mode"
 Outage = Callable[[Sandbox], None]
 
 
-def refusing(sandbox: Sandbox) -> None:
+def refusing(sandbox):
     sandbox.stop(PEER, kill=True)
 
 
-def silent_but_still_connected(sandbox: Sandbox) -> None:
+def silent_but_still_connected(sandbox):
     sandbox.node(PEER).freeze()
 
 
-def silent(sandbox: Sandbox) -> None:
+def silent(sandbox):
     sandbox.node(PEER).freeze()
     sandbox.network.skip(DROP_FROZEN + 1)
 
@@ -52,7 +52,7 @@ each_outage = pytest.mark.parametrize(
 )
 
 
-def with_databases(make: Make, names: Sequence[str] = NAMES) -> Sandbox:
+def with_databases(make, names=NAMES):
     sandbox = form_cluster(make(3))
     for name in names:
         put(sandbox, SOURCE, f"/{name}?q=2")
@@ -60,12 +60,12 @@ def with_databases(make: Make, names: Sequence[str] = NAMES) -> Sandbox:
     return sandbox
 
 
-def write_to_each_range(sandbox: Sandbox, names: Sequence[str] = NAMES) -> None:
+def write_to_each_range(sandbox, names=NAMES):
     for name, number in itertools.product(names, range(6)):
         put(sandbox, SOURCE, f"/{name}/missed{number}", {})
 
 
-def lose_pushes(sandbox: Sandbox, names: Sequence[str] = NAMES) -> None:
+def lose_pushes(sandbox, names=NAMES):
     """Makes the pod miss writes that CouchDB will not replicate by itself."""
     put(sandbox, POD, MODE, "true")
     with pytest.MonkeyPatch.context() as patch:
@@ -75,23 +75,23 @@ def lose_pushes(sandbox: Sandbox, names: Sequence[str] = NAMES) -> None:
     ask(sandbox, POD, MODE, "DELETE")
 
 
-def databases_behind(sandbox: Sandbox, paths: dict[str, set[str]]) -> list[str]:
-    def counts(pod: str, name: str) -> list[int]:
+def databases_behind(sandbox, paths):
+    def counts(pod, name):
         return [ask(sandbox, pod, path)["doc_count"] for path in paths[name]]
 
     return [name for name in paths if counts(POD, name) != counts(SOURCE, name)]
 
 
-def shard_paths(sandbox: Sandbox) -> dict[str, set[str]]:
+def shard_paths(sandbox):
     """Call this before the outage, because it sends requests to the peer."""
     return {name: {path for _, path in paths_by_pod(sandbox, name)} for name in NAMES}
 
 
-def note_sync_requests(sandbox: Sandbox) -> list[str]:
+def note_sync_requests(sandbox):
     """Returns a list that collects the database of each ``_sync_shards`` from now on."""
     requested = list[str]()
 
-    def note(_pod: str, request: Request) -> None:
+    def note(_pod, request):
         if request.path.endswith("/_sync_shards"):
             requested.append(request.path.split("/")[1])
 
@@ -100,14 +100,14 @@ def note_sync_requests(sandbox: Sandbox) -> list[str]:
 
 
 @each_outage
-def test_a_refill_ends_while_clients_write(make_sandbox: Make, outage: Outage) -> None:
+def test_a_refill_ends_while_clients_write(make_sandbox, outage):
     sandbox, numbers = with_databases(make_sandbox, ["orders"]), itertools.count()
     sandbox.network.pace = 1.0  # replication must be slow enough for the database to look busy
     sandbox.network.skip(60)
     outage(sandbox)
     sandbox.lose_volume(POD)
 
-    def write_before_each_read(_pod: str, request: Request) -> None:
+    def write_before_each_read(_pod, request):
         if "orders." in request.path:
             sandbox.ask(SOURCE, "PUT", f"/orders/new{next(numbers)}", {})
 
@@ -118,7 +118,7 @@ def test_a_refill_ends_while_clients_write(make_sandbox: Make, outage: Outage) -
 
 
 @each_outage
-def test_a_restarted_pod_catches_up(make_sandbox: Make, outage: Outage) -> None:
+def test_a_restarted_pod_catches_up(make_sandbox, outage):
     sandbox = with_databases(make_sandbox)
     paths = shard_paths(sandbox)
     outage(sandbox)
@@ -130,7 +130,7 @@ def test_a_restarted_pod_catches_up(make_sandbox: Make, outage: Outage) -> None:
 
 
 @each_outage
-def test_lost_pushes_are_repeated_for_every_database(make_sandbox: Make, outage: Outage) -> None:
+def test_lost_pushes_are_repeated_for_every_database(make_sandbox, outage):
     sandbox = with_databases(make_sandbox)
     paths = shard_paths(sandbox)
     outage(sandbox)
@@ -143,7 +143,7 @@ def test_lost_pushes_are_repeated_for_every_database(make_sandbox: Make, outage:
 
 
 @pytest.fixture
-def many_behind(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
+def many_behind(make_sandbox, monkeypatch):
     """A cluster in which requesting all replications beside a silent peer takes two minutes."""
     monkeypatch.setattr(pushes, "SECONDS_PER_RANGE", 2.0)  # instead of twenty times the databases
     sandbox = with_databases(make_sandbox, MANY_NAMES)
@@ -153,21 +153,21 @@ def many_behind(make_sandbox: Make, monkeypatch: pytest.MonkeyPatch) -> Sandbox:
 
 
 @pytest.mark.slow
-def test_requests_for_many_databases_extend_the_timeout(many_behind: Sandbox) -> None:
+def test_requests_for_many_databases_extend_the_timeout(many_behind):
     requested = note_sync_requests(many_behind)
     run(many_behind, "--timeout=60s", pod=POD).expect(0)
     assert {*requested} == {*MANY_NAMES}
 
 
 @pytest.mark.slow
-def test_a_pod_that_does_not_wait_for_copies_stops_at_the_timeout(many_behind: Sandbox) -> None:
+def test_a_pod_that_does_not_wait_for_copies_stops_at_the_timeout(many_behind):
     requested = note_sync_requests(many_behind)
     ended = run(many_behind, "--timeout=100s", "--no-wait-for-copies", pod=POD)
     ended.expect(0, "after the timeout")
     assert 0 < len(requested) < len(MANY_NAMES)
 
 
-def test_abandoned_requests_without_an_effect_do_not_make_the_pod_ready(make_sandbox: Make) -> None:
+def test_abandoned_requests_without_an_effect_do_not_make_the_pod_ready(make_sandbox):
     sandbox = with_databases(make_sandbox)
     silent(sandbox)
     lose_pushes(sandbox)
@@ -176,11 +176,11 @@ def test_abandoned_requests_without_an_effect_do_not_make_the_pod_ready(make_san
 
 
 @pytest.mark.slow
-def test_an_error_of_sync_shards_is_still_reported(make_sandbox: Make) -> None:
+def test_an_error_of_sync_shards_is_still_reported(make_sandbox):
     sandbox = with_databases(make_sandbox)
     lose_pushes(sandbox)
 
-    def fail(_pod: str, request: Request) -> Response | None:
+    def fail(_pod, request):
         is_sync = request.path.endswith("/_sync_shards")
         return Response(500, {"error": "unknown_error", "reason": "badarg"}) if is_sync else None
 
@@ -189,14 +189,14 @@ def test_an_error_of_sync_shards_is_still_reported(make_sandbox: Make) -> None:
 
 
 @pytest.mark.slow
-def test_couchdb_completes_abandoned_requests_beside_a_frozen_peer(real_sandbox: Make) -> None:
+def test_couchdb_completes_abandoned_requests_beside_a_frozen_peer(real_sandbox):
     sandbox = with_databases(real_sandbox)
     paths, peer = shard_paths(sandbox), sandbox.nodes[PEER]
     assert isinstance(peer, RealNode)
     for pod in (POD, SOURCE):  # so that CouchDB does not replicate by itself after a write
         put(sandbox, pod, "/_node/_local/_config/mem3/sync_frequency", "3600000")
 
-    def has_dropped_peer(pod: str) -> bool:
+    def has_dropped_peer(pod):
         return peer.name not in ask(sandbox, pod, "/_membership")["all_nodes"]
 
     peer.send_signal(signal.SIGSTOP)
