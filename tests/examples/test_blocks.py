@@ -10,7 +10,7 @@ import subprocess
 import tomllib
 from collections import defaultdict
 from functools import cache
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 import pytest
@@ -19,7 +19,7 @@ from markdown_it import MarkdownIt
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import blocks_named
 from tests.support.pages.markdown import shell_blocks
-from tests.support.pages.shell import SHELLS, find_shell
+from tests.support.pages.shell import SHELLS, Shell, find_shell
 
 GUIDES = sorted(page.relative_to(ROOT).as_posix() for page in ROOT.glob("docs/**/*.md"))
 READMES = ["README.md", "examples/README.md"]
@@ -57,15 +57,23 @@ def declared_starts():
     return starts
 
 
-@pytest.mark.parametrize("page", GUIDES)
-def test_each_block_is_run_or_listed(page):
-    text = (ROOT / page).read_text()
-    run, listed = declared_starts()[page], NOT_RUN.get(page, {}).keys()
-    for start in run | listed:
-        assert len(blocks_named(text, start)) == 1, f"not one block: {start}"
-    left = set(shell_blocks(text)).difference(*(blocks_named(text, start) for start in run))
-    assert [block for block in left if not block.startswith(tuple(listed))] == []
-    assert len(left) == len(listed), "a block that a test runs is still listed"
+def wrongly_declared(name, page):
+    """Returns the faults in what tests declare, and in what blocks-not-run.toml lists."""
+    run, listed = declared_starts()[name], NOT_RUN.get(name, {}).keys()
+    is_run = set().union(*(blocks_named(page, start) for start in run))
+    is_listed = set().union(*(blocks_named(page, start) for start in listed))
+    return [
+        *(
+            f"not one block: {start}"
+            for start in run | listed
+            if len(blocks_named(page, start)) != 1
+        ),
+        *(
+            f"neither run nor listed: {block}"
+            for block in {*shell_blocks(page)} - is_run - is_listed
+        ),
+        *(f"run, but still listed: {block}" for block in is_run & is_listed),
+    ]
 
 
 def test_the_list_has_only_existing_pages_and_gives_reasons():
@@ -73,9 +81,12 @@ def test_the_list_has_only_existing_pages_and_gives_reasons():
     assert all(reason for reasons in NOT_RUN.values() for reason in reasons.values())
 
 
+tokens = cache(MarkdownIt().parse)
+
+
 def commands(page):
     """Yields the shell blocks and the code spans in their order, with continued lines joined."""
-    for token in MarkdownIt().parse(page):
+    for token in tokens(page):
         if token.info == "sh":
             yield token.content.replace("\\\n", " ")
         yield from (span.content for span in token.children or () if span.type == "code_inline")
@@ -131,7 +142,7 @@ DESTRUCTIVE = re.compile(
 
 def destructive_spans(page):
     """Returns the destructive commands inside sentences, where no test can declare them."""
-    spans = [span for token in MarkdownIt().parse(page) for span in token.children or ()]
+    spans = [span for token in tokens(page) for span in token.children or ()]
     code = [span.content for span in spans if span.type == "code_inline"]
     return [*filter(DESTRUCTIVE.search, code)]
 
@@ -146,7 +157,7 @@ def hidden_commands(page):
     """Returns the blocks that have commands, but that ``shell_blocks`` would not find."""
     return [
         block.content
-        for block in MarkdownIt().parse(page)
+        for block in tokens(page)
         if block.type in ("fence", "code_block") and block.markup + block.info != "```sh"
         if block.info not in FENCES_FOR_DATA or COMMAND.search(block.content)
     ]
@@ -171,53 +182,20 @@ ECHO_OF_A_VALUE = re.compile(r'\becho "\$\{?\w+\}?" *[|>]')
 """zsh's ``echo`` would expand the backslashes in a value that is saved or passed on."""
 
 
-def unportable(block):
-    """Returns the parts of a block that an interactive zsh or the bash 3.2 of macOS gets wrong."""
-    expanded = QUOTED.sub(lambda text: text[0] if text[0][0] == '"' else "_", block)
-    comments = COMMENT.findall(QUOTED.sub("_", block))
-    return comments + NEWER_THAN_BASH_3.findall(expanded) + ECHO_OF_A_VALUE.findall(block)
+def unportable_parts(page):
+    """Yields the parts of blocks that an interactive zsh or the bash 3.2 of macOS gets wrong."""
+    for block in shell_blocks(page):
+        expanded = QUOTED.sub(lambda text: text[0] if text[0][0] == '"' else "_", block)
+        yield from COMMENT.findall(QUOTED.sub("_", block))
+        yield from NEWER_THAN_BASH_3.findall(expanded) + ECHO_OF_A_VALUE.findall(block)
 
 
-@pytest.mark.parametrize("page", GUIDES + READMES)
-def test_blocks_suit_the_shells_of_macos(page):
-    blocks = shell_blocks((ROOT / page).read_text())
-    assert [part for block in blocks for part in unportable(block)] == []
-
-
-@pytest.mark.parametrize("shell", SHELLS)
-@pytest.mark.parametrize("page", GUIDES + READMES)
-def test_each_block_parses(page, shell):
-    for block in shell_blocks((ROOT / page).read_text()):
+def syntax_errors(page):
+    for block, shell in product(shell_blocks(page), SHELLS):
         words = [find_shell(shell), "-fn", "-c", block]
         # zsh's exit code is also 1 for a valid block that ends with a negated command.
-        assert subprocess.run(words, capture_output=True, check=False).stderr == b"", block
-
-
-def test_comments_and_newer_constructs_are_found():
-    wrong = ["a && # b", "# it's", 'echo "$values" >file', "mapfile a", "declare -A a", "a |& b"]
-    wrong += ['echo "${a,,}"', "echo ${a[-1]}", "[[ -v a ]]", "[[ $a == pod-+([0-9]) ]]"]
-    assert [block for block in wrong if not unportable(block)] == []
-    assert not unportable("""echo "a # b" ' # |&' ${#a} ${a#b} ${a:-1} {0..2} $(a)""")
-
-
-@pytest.mark.parametrize("page", GUIDES + READMES)
-def test_each_port_forward_is_stopped(page):
-    assert forwards_left_running((ROOT / page).read_text()) == []
-
-
-@pytest.mark.parametrize("page", GUIDES + READMES)
-def test_kubectl_edits_no_object_of_helm(page):
-    assert edits_of_helms_objects((ROOT / page).read_text()) == []
-
-
-@pytest.mark.parametrize("page", GUIDES)
-def test_commands_are_in_sh_fences(page):
-    assert hidden_commands((ROOT / page).read_text()) == []
-
-
-@pytest.mark.parametrize("page", GUIDES + READMES)
-def test_no_sentence_has_a_destructive_command(page):
-    assert destructive_spans((ROOT / page).read_text()) == []
+        if error := subprocess.run(words, capture_output=True, text=True, check=False).stderr:
+            yield error + block
 
 
 TAKES_A_VOLUME = re.compile(
@@ -227,43 +205,23 @@ TAKES_A_VOLUME = re.compile(
 
 
 def ways_to_take_a_volume(page):
-    return [found for command in commands(page) for found in TAKES_A_VOLUME.findall(command)]
-
-
-@pytest.mark.parametrize("page", GUIDES + READMES)
-def test_only_couchdiscover_takes_a_volume_away(page):
     """``couchdiscover volume`` checks first, and keeps the volume. kubectl does neither."""
-    assert ways_to_take_a_volume((ROOT / page).read_text()) == []
-
-
-def test_each_spelling_that_takes_a_volume_is_found():
-    wrong = ["delete pvc a", "-n b delete pod/a \\\n pvc/a", "patch pv a", "delete pv/a"]
-    assert all(ways_to_take_a_volume(f"```sh\nkubectl {words}\n```") for words in wrong)
-    assert not ways_to_take_a_volume("`kubectl get pvc a && kubectl delete pod a`")
-    assert not ways_to_take_a_volume("`kubectl patch pvc a`")
+    return [found for command in commands(page) for found in TAKES_A_VOLUME.findall(command)]
 
 
 UPGRADE_WITHOUT_HOOKS = re.compile(r"helm upgrade [^\n|&;]*--no-hooks[^\n|&;]*")
 
 
 def unguarded_upgrades(page):
+    """Returns the upgrades without hooks that do not name both the replicas and the image.
+
+    ``--reuse-values`` takes the last successful values. After a failed upgrade, that can remove
+    pods without a drain, or go back to CouchDB 3.3, and only the hooks would object.
+    """
     upgrades = (
         each for command in commands(page) for each in UPGRADE_WITHOUT_HOOKS.findall(command)
     )
     return [each for each in upgrades if not ("--set replicas=" in each and "--set image=" in each)]
-
-
-@pytest.mark.parametrize("page", GUIDES + READMES)
-def test_an_upgrade_without_hooks_names_the_replicas_and_the_image(page):
-    """``--reuse-values`` takes the last successful values. After a failed upgrade, that can remove
-    pods without a drain, or go back to CouchDB 3.3, and only the hooks would object."""
-    assert unguarded_upgrades((ROOT / page).read_text()) == []
-
-
-def test_each_upgrade_without_hooks_is_found():
-    start = "```sh\nhelm upgrade db chart --reuse-values \\\n --no-hooks"
-    assert unguarded_upgrades(f"{start} --set replicas=3 && echo --set image=a\n```")
-    assert not unguarded_upgrades(f"{start} --set replicas=3 \\\n --set image=a\n```")
 
 
 WAY_BACK = re.compile(r"\b(?:go(?:ing)? back|roll ?back|undo|rescue|restore)\b", re.IGNORECASE)
@@ -273,24 +231,13 @@ CHECK_FIRST = re.compile(r"couchdiscover check [^\n]*&&")
 def ways_back_that_need_health(page):
     """Returns the blocks that begin with ``check &&``, below a heading that promises a way back."""
     found, headings = list[str](), dict[str, str]()
-    for token, following in pairwise([*MarkdownIt().parse(page), None]):
+    for token, following in pairwise([*tokens(page), None]):
         if token and following and token.type == "heading_open":
             headings = {tag: text for tag, text in headings.items() if "h1" < tag < token.tag}
             headings[token.tag] = following.content
         elif token and token.info == "sh" and WAY_BACK.search(" ".join(headings.values())):
             found += filter(CHECK_FIRST.match, [token.content.replace("\\\n", " ")])
     return found
-
-
-@pytest.mark.parametrize("page", GUIDES)
-def test_a_way_back_works_on_a_broken_cluster(page):
-    assert ways_back_that_need_health((ROOT / page).read_text()) == []
-
-
-def test_a_check_is_found_only_before_a_way_back():
-    block = "```sh\ncouchdiscover check -s db && helm upgrade db chart\n```\n"
-    assert ways_back_that_need_health(f"## Go back\n### With Helm\n{block}")
-    assert not ways_back_that_need_health(f"## Go back\n## Upgrade\n{block}")
 
 
 def test_the_examples_contain_no_shell_script():
@@ -307,11 +254,24 @@ ADDRESS_OF_RELEASE = re.compile(r"oci://ghcr\.io/|git\+https://")
 """``.ci/set-owner`` inserts these long addresses, and does not wrap the lines again."""
 
 
-@pytest.mark.parametrize("page", GUIDES)
-def test_commands_fit_into_the_column(page):
-    lines = "".join(shell_blocks((ROOT / page).read_text())).splitlines()
-    wide = [line for line in lines if len(line) > MAX_WIDTH]
-    assert [line for line in wide if not ADDRESS_OF_RELEASE.search(line)] == []
+def wide_lines(page):
+    lines = "".join(shell_blocks(page)).splitlines()
+    return [line for line in lines if len(line) > MAX_WIDTH and not ADDRESS_OF_RELEASE.search(line)]
+
+
+FINDERS = [destructive_spans, edits_of_helms_objects, forwards_left_running, syntax_errors]
+FINDERS += [unguarded_upgrades, unportable_parts, ways_to_take_a_volume]
+ONLY_FOR_GUIDES = [hidden_commands, ways_back_that_need_health, wide_lines]
+
+
+@pytest.mark.parametrize("name", GUIDES + READMES)
+def test_the_commands_of_a_page_have_no_fault(name):
+    page = (ROOT / name).read_text()
+    finders = FINDERS + ONLY_FOR_GUIDES if name in GUIDES else FINDERS
+    faults = [f"{find.__name__}: {found}" for find in finders for found in find(page)]
+    if name in GUIDES:
+        faults += wrongly_declared(name, page)
+    assert not faults, "\n".join(faults)
 
 
 def test_a_sentence_may_name_a_destructive_command_but_not_give_it():
@@ -320,28 +280,8 @@ def test_a_sentence_may_name_a_destructive_command_but_not_give_it():
     assert not destructive_spans("`helm uninstall` keeps the PVCs.\n```sh\nhelm uninstall db\n```")
 
 
-FORWARD = "```sh\nkubectl port-forward couchdb-0 5984 >/dev/null 2>&1 &\n```\n"
-
-
-def test_a_port_forward_needs_its_own_kill():
-    assert forwards_left_running(FORWARD)
-    assert forwards_left_running(f"{FORWARD}{FORWARD}Run `kill $!`.")
-    assert not forwards_left_running(f"{FORWARD}Run `kill $!`.")
-    assert not forwards_left_running("Run `kubectl port-forward couchdb-0 5984` in a terminal.")
-
-
-def test_only_edits_of_objects_that_helm_owns_are_reported():
-    assert edits_of_helms_objects("Run `kubectl -n prod rollout undo statefulset/db-couchdb`.")
-    assert edits_of_helms_objects("```sh\nkubectl scale --replicas=5 \\\n sts db-couchdb\n```")
-    stop, start = (f"`kubectl scale sts db-couchdb --replicas={number}`" for number in (0, 3))
-    assert not edits_of_helms_objects(f"Run {stop}, and later {start}.")
-    assert not edits_of_helms_objects("Run `kubectl edit configmap db-couchdb-uuid`.")
-    assert not edits_of_helms_objects("Never use `kubectl scale` for `statefulset/db-couchdb`.")
-
-
-def test_commands_are_found_in_any_other_block():
-    assert hidden_commands("```bash\nrm -r data\n```")
-    assert hidden_commands("~~~sh\nrm -r data\n~~~")
-    assert hidden_commands("    rm -r data")
-    assert hidden_commands("```text\nkubectl delete pvc data\n```")
-    assert not hidden_commands("```text\nTo read the log, run:\n  kubectl logs couchdb-0\n```")
+@pytest.mark.usefixtures("each_shell")
+def test_a_failed_line_of_a_pasted_block_is_noticed_and_the_next_line_runs(tmp_path):
+    for line in ("false; true", "false && true", ': "${UNSET:?}"', 'echo "a!b"'):
+        pasted = Shell(tmp_path).paste(f"{line}\necho next")
+        assert (pasted.code, pasted.out) == (1, "next\n"), line

@@ -16,6 +16,8 @@ from couchdiscover import __version__
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.markdown import section, shell_blocks
 
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
 OWNER = "A-Long-Account-With-Capitals-0123456789"
 FOLDERS = (".ci", ".github", "charts", "couchdiscover", "docs", "examples", "sandbox")
 OWN_PAGES = {"RELEASING.md", ".ci/set-owner"}
@@ -48,11 +50,8 @@ def accounts(folder):
     return {"".join(match) for text in texts(folder).values() for match in ACCOUNTS.findall(text)}
 
 
-def test_the_files_name_one_account(copy):
+def test_only_the_owner_is_named_afterwards_also_after_a_corrected_typo(copy):
     assert len({account.lower() for account in accounts(copy)}) == 1
-
-
-def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy):
     assert set_owner(copy, OWNER).returncode == 0
     assert accounts(copy) == {OWNER, OWNER.lower()}
     after = texts(copy)
@@ -66,17 +65,13 @@ def test_afterwards_only_the_owner_is_named_and_nothing_is_unpublished(copy):
     assert f'"https://github.com/{OWNER}/couchdiscover"' in after["zensical.toml"]
     assert not any(f"ghcr.io/{OWNER}" in text for text in after.values())
 
-
-def test_it_can_be_repeated_and_corrected(copy):
-    set_owner(copy, OWNER)
-    first = texts(copy)
     for owner in (OWNER, "Typo", OWNER):
         assert set_owner(copy, owner).returncode == 0
         assert accounts(copy) == {owner, owner.lower()}
-    assert texts(copy) == first
+    assert texts(copy) == after
 
 
-def test_the_check_fails_for_another_owner_and_changes_nothing(copy):
+def test_the_check_changes_nothing_and_finds_even_a_single_foreign_image(copy):
     before = texts(copy)
     assert "name another owner" in set_owner(copy, "--check", "Another-One").stderr
     assert texts(copy) == before
@@ -84,21 +79,16 @@ def test_the_check_fails_for_another_owner_and_changes_nothing(copy):
     assert set_owner(copy, "--check", OWNER).returncode == 0
     assert set_owner(copy, "--check", "Another-One").returncode == 1
 
-
-def test_the_check_finds_a_single_foreign_image(copy):
-    set_owner(copy, OWNER)
     values = copy / "charts" / "couchdiscover" / "values.yaml"
     values.write_text(values.read_text().replace(OWNER.lower(), "another-one"))
     assert set_owner(copy, "--check", OWNER).returncode == 1
 
 
-@pytest.mark.parametrize("owner", ["your.account", "two words", f"{OWNER}0", ""])
-def test_an_impossible_account_is_refused(copy, owner):
-    assert "is not a GitHub account" in set_owner(copy, owner).stderr
+def test_an_impossible_account_is_refused(copy):
+    for owner in ("your.account", "two words", f"{OWNER}0", ""):
+        assert "is not a GitHub account" in set_owner(copy, owner).stderr
 
 
-@pytest.mark.slow
-@pytest.mark.in_ci
 def test_one_command_makes_the_next_version(copy):
     pytest.importorskip("bumpversion", reason="needs the extra `dev`")
     set_owner(copy, OWNER)
