@@ -1,92 +1,337 @@
-"""Guards against a tutorial whose commands fail, or print something else than the page shows.
+"""Follows docs/tutorial.md and then docs/how-to/helm.md, in a namespace with a company's rules.
 
-The test types the commands of docs/tutorial.md into one shell, as a reader would. It leaves out the
-first step, because the test already has a cluster, the images and the program.
+This is the only journey with a complete scale-down. Before a procedure that deletes something
+succeeds, it runs once with an earlier step that fails.
 """
 
-import re
+import json
 import shlex
-from typing import NamedTuple
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
+from tests.e2e.cluster.programs import HELM_3
+from tests.support.cluster.clients import reaches
+from tests.support.cluster.counting import COUNT_VIEW, DOCUMENTS, counting, create, fill
+from tests.support.manifests.deployments import HELM_GUIDE, values_file, values_on
 from tests.support.manifests.examples import ROOT
-from tests.support.manifests.helm import options_for
+from tests.support.manifests.helm import CLUSTER_CHART, assert_failed, options_for
 from tests.support.pages.blocks import block_of
 from tests.support.pages.terminal import Terminal
+from tests.support.pages.tutorial import follow_section
+from tests.support.setups.large_database import seeded_pods
+from tests.support.waiting import wait_until
 
-PAGE = "docs/tutorial.md"
-FIRST_TESTED_STEP = "\n## 2. "
-END_OF_BLOCK = "--- end of a block ---"
-CUT = "…"
-"""Marks where the page leaves out a part of the output."""
-COLUMN_GAP = "  "
-STABLE_COLUMNS = 4
-"""How many columns of a table are the same in every run. Later ones show, for example, the age."""
+TUTORIAL = "docs/tutorial.md"
+HELM = "docs/how-to/helm.md"
+VOLUMES = "docs/how-to/volumes.md"
+SCALING = "docs/how-to/moving-data.md"
+INSTALLING = "docs/how-to/install.md"
 
+INSTALL = "helm upgrade --install db charts/couchdb-cluster --wait"
+SCALE_UP = "helm upgrade db charts/couchdb-cluster --set replicas=4"
+SCALE_DOWN = "helm upgrade db charts/couchdb-cluster --set replicas=3"
+PRUNE = "couchdiscover volume prune --statefulset"
+DESTROY = 'couchdiscover volume prune --delete "'
+SET = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h \\\n  --set config"
+REMOVE = "helm upgrade db charts/couchdb-cluster --reset-then-reuse-values"
+FORCE = "helm upgrade db charts/couchdb-cluster --force-conflicts"
+STOP = "kubectl scale statefulset/db-couchdb --replicas=0"
+START = "helm upgrade db charts/couchdb-cluster --reuse-values --wait --timeout 1h\n"
+UNINSTALL = "values="
+COME_BACK = "helm install"
+REMOVE_PVCS = "kubectl scale statefulset db-couchdb"
+DELETE_ALL = "kubectl wait --for=delete statefulset"
 
-class Block(NamedTuple):
-    """Commands on the page, and the output that the page shows below them."""
-
-    commands: str
-    shown: str
-
-
-def blocks_of(page):
-    """Returns the blocks to run. Raises AssertionError if one of them shows no output."""
-    text = page.partition(FIRST_TESTED_STEP)[2]
-    pairs = re.findall(r"```sh\n([^`]*)```\n\n```text\n(.*?)```", text, re.DOTALL)
-    assert len(pairs) == text.count("```sh") > 0, "each command needs its output right below it"
-    return [Block(*pair) for pair in pairs]
-
-
-def missing_output(shown, printed):
-    """Returns the first piece of ``shown`` that was not printed in this order, or None."""
-    rest = " ".join(printed.split())
-    for line in shown.splitlines():
-        stable = " ".join(line.split()[:STABLE_COLUMNS]) if COLUMN_GAP in line else line
-        for piece in filter(None, map(str.strip, stable.split(CUT))):
-            _, found, rest = rest.partition(piece)
-            if not found:
-                return piece
-    return None
+FIRST, SECOND, THIRD = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
+FOURTH = "db-couchdb-3"
+MODE = "/_node/_local/_config/couchdb/maintenance_mode"
 
 
-def test_output_that_differs_from_the_page_is_noticed():
-    shown = "POD  READY  STATUS   CONNECTED  K8S NODE\n…\n… Verified: 3 nodes …"
-    printed = "POD READY STATUS CONNECTED\ncouchdb-0\n12:00 Verified: 3 nodes and 12 copies."
-    assert missing_output(shown, printed) is None
-    assert missing_output(shown, printed.replace("3 nodes", "2 nodes")) == "Verified: 3 nodes"
-
-
-@pytest.mark.runs(
-    PAGE,
-    "helm upgrade --install",
-    "couchdiscover check --statefulset db-couchdb\n",
-    "PASSWORD=",
-    "couchdiscover volume replace",
-    "kubectl logs db-couchdb-2 --container couchdiscover\n",
-    "curl",
-    "helm upgrade db charts/couchdb-cluster --set replicas=4",
-    "helm upgrade db charts/couchdb-cluster --set replicas=3",
-    "couchdiscover check --statefulset db-couchdb\ncurl",
-    "kill",
-)
-@pytest.mark.timeout(1800)
-def test_each_step_prints_what_the_page_shows(namespace, cluster, tmp_path):
-    terminal = Terminal(namespace, tmp_path)
+@pytest.fixture(scope="module")
+def terminal(namespace, folder):
+    terminal = Terminal(namespace, folder)
     terminal.install_helm_and_couchdiscover()
-    blocks = blocks_of((ROOT / PAGE).read_text())
-    for block in blocks:
-        block_of(ROOT / PAGE, block.commands)  # records that this test runs the block
-    commands = "".join(f"{block.commands}echo {END_OF_BLOCK}\n" for block in blocks)
-    # The only difference to the page: the installation uses the images of this test.
-    values = shlex.join(options_for(cluster.values))
-    commands = commands.replace("--set couchdiscover.image=couchdiscover:tutorial", values)
+    return terminal
 
-    pasted = terminal.paste(commands)
-    print(pasted.out)  # pytest shows it if the test has failed
-    *printed, _ = pasted.check().split(END_OF_BLOCK)
-    for block, text in zip(blocks, printed, strict=True):
-        assert missing_output(block.shown, text) is None, block.commands
-    assert namespace.get("statefulsets")["items"] == []
+
+@pytest.fixture(scope="module")
+def options(cluster, strict):
+    """What this journey's reader writes instead of the option for the image."""
+    values = ["couchdiscover.copyFiles=true", "config.chttpd.require_valid_user=true"]
+    return shlex.join(options_for([strict, *cluster.values, *values]))
+
+
+def live_names(namespace, kinds):
+    """Returns the objects that nobody has asked to delete. A PVC outlives that while it is used."""
+    found = (item["metadata"] for item in namespace.get(kinds)["items"])
+    return {metadata["name"] for metadata in found if "deletionTimestamp" not in metadata}
+
+
+def add_indexed_documents(namespace, database):
+    create(namespace, FIRST, database)
+    fill(namespace, FIRST, database)
+    assert_complete(namespace, database)  # which builds the view
+
+
+def assert_complete(namespace, database):
+    """Looks into each mapped copy, because a quorum would hide one that lacks documents."""
+    shard_map = namespace.ask(FIRST, f"/_node/_local/_dbs/{database}")
+    name = database + bytes(shard_map["shard_suffix"]).decode()
+    without_the_clients = "_all_docs?start_key=%22d0%22&end_key=%22d1%22"
+    stored = 0
+    for range_, nodes in shard_map["by_range"].items():
+        pods = [node.partition("@")[2].partition(".")[0] for node in nodes]
+        path = f"/_node/_local/shards%2F{range_}%2F{name}/{without_the_clients}"
+        counts = [len(namespace.ask(pod, path)["rows"]) for pod in pods]
+        assert counts == [counts[0]] * 3, (range_, pods)
+        stored += counts[0]
+    assert stored == DOCUMENTS
+    for pod in namespace.pods():
+        assert namespace.ask(pod, f"/{database}/{COUNT_VIEW}")["rows"][0]["value"] == DOCUMENTS
+
+
+def scale(namespace, terminal, section, start):
+    """Runs the first block of a section, and returns the hook's log. No other pod may restart."""
+    assert block_of(ROOT / TUTORIAL, start).startswith(block_of(ROOT / SCALING, start))
+    before = namespace.uids(*PODS), namespace.restarts()
+    log = follow_section(terminal, section, slice(1))
+    if start == SCALE_DOWN:
+        namespace.kubectl("wait", "--for=delete", f"pod/{FOURTH}", "--timeout=120s")
+    assert (namespace.uids(*PODS), namespace.restarts()) == before
+    assert "Cannot copy" not in log
+    return log
+
+
+@pytest.mark.in_ci
+@pytest.mark.runs(TUTORIAL, INSTALL, "kubectl logs", "PASSWORD=")
+@pytest.mark.runs(TUTORIAL, "couchdiscover check --statefulset db-couchdb\n")
+def test_install_and_write_a_document(namespace, terminal, client, options):
+    follow_section(
+        terminal, 2, changes={"--set couchdiscover.image=couchdiscover:tutorial": options}
+    )
+    follow_section(terminal, 3)
+    follow_section(terminal, 4)
+    client.start(databases=["shop"])  # another database would change the page's numbers
+    add_indexed_documents(namespace, "shop")
+    # Not even the client may reach the Erlang ports. So the policies are enforced.
+    assert reaches(namespace, FIRST, 5984)
+    assert not reaches(namespace, FIRST, 4369)
+
+
+@pytest.mark.in_ci
+@pytest.mark.runs(HELM, "helm test", "kubectl get secret")
+def test_helm_test_and_the_password(namespace, terminal):
+    assert "The write test passed" in terminal.follow(HELM, "helm test")
+    password = namespace.bash(FIRST, 'printf %s "$COUCHDB_PASSWORD"')
+    is_the_password = terminal.follow(HELM, "kubectl get secret") == password
+    assert is_the_password
+
+
+@pytest.mark.runs(TUTORIAL, "couchdiscover volume replace", "curl")
+def test_no_count_is_low_while_a_lost_volume_is_refilled(namespace, terminal):
+    with counting(namespace, FIRST, "db-couchdb", "shop"):
+        follow_section(terminal, 5)
+    assert_complete(namespace, "shop")
+
+
+@pytest.mark.in_ci
+@pytest.mark.runs(TUTORIAL, SCALE_UP)
+@pytest.mark.runs(SCALING, SCALE_UP)
+def test_a_scale_up_copies_files(namespace, terminal):
+    log = scale(namespace, terminal, 6, SCALE_UP)
+    follow_section(terminal, 6, slice(1, None))
+    assert {*seeded_pods(log, "shop")} == {FOURTH}, log
+    namespace.assert_data_on(FIRST, 4)
+    assert_complete(namespace, "shop")
+    assert "nothing to prune" in terminal.follow(VOLUMES, PRUNE)  # the pod still runs
+
+
+@pytest.mark.in_ci
+@pytest.mark.runs(TUTORIAL, SCALE_DOWN, "couchdiscover check --statefulset db-couchdb\ncurl")
+@pytest.mark.runs(SCALING, SCALE_DOWN)
+def test_a_scale_down_refuses_no_connection(namespace, terminal, client):
+    # The copies of `shop` can return to their old files, which are not seeded.
+    add_indexed_documents(namespace, "invoices")
+    log = scale(namespace, terminal, 7, SCALE_DOWN)
+    assert seeded_pods(log, "invoices"), log
+    assert f"Restarted CouchDB on {FOURTH}" in log
+    last_line = namespace.wait_for_job("db-couchdiscover-before").message
+    assert f"prune` for these unused PVCs: data-{FOURTH}." in last_line
+    namespace.assert_data_on(FIRST, 3)
+    for database in ("shop", "invoices"):
+        assert_complete(namespace, database)
+    assert "refused" not in client.check()
+
+    assert namespace.ask(FIRST, "/invoices", "DELETE")["ok"]
+    follow_section(terminal, 7, slice(1, None))
+
+
+@pytest.mark.runs(VOLUMES, PRUNE)
+def test_only_the_pvc_of_the_drained_pod_is_pruned(namespace, terminal):
+    # As if a pod had been removed without a drain: it is gone, but no drain has recorded its PVC.
+    claim = namespace.get("pvc", f"data-{FOURTH}")
+    spec = {key: claim["spec"][key] for key in ("accessModes", "resources")}
+    undrained = claim | {"metadata": {"name": "data-db-couchdb-4"}, "spec": spec, "status": {}}
+    namespace.kubectl("create", "--filename=-", text=json.dumps(undrained))
+
+    terminal.follow(VOLUMES, PRUNE)
+    assert live_names(namespace, "pvc") == {f"data-db-couchdb-{n}" for n in (0, 1, 2, 4)}
+
+
+def test_a_pod_whose_folder_was_emptied_stays_closed_through_a_kill(namespace):
+    namespace.bash(SECOND, "find /opt/couchdb/data -mindepth 1 -delete")
+    assert namespace.ask(FIRST, "/later", "PUT")["ok"]  # creates shard files in that folder
+    files = namespace.bash(SECOND, "ls /opt/couchdb/data").split()
+    assert {"shards", "_dbs.couch"}.intersection(files) == {"shards"}
+
+    namespace.kubectl("delete", "pod", SECOND)
+    with counting(namespace, FIRST, "db-couchdb", "shop"):
+        wait_until(lambda: "Started the maintenance mode" in namespace.log_of_run(SECOND), 300, 0.5)
+        namespace.kill_couchdb(SECOND)
+    assert_complete(namespace, "shop")
+
+
+def test_the_mode_of_the_user_outlasts_a_restart(namespace):
+    def log():
+        return namespace.kubectl("logs", THIRD, "--container=reopen")
+
+    def wait_for_run(earlier_log, reason):
+        def has_finished():
+            return "has finished" in log().removeprefix(earlier_log).partition(reason)[2]
+
+        wait_until(has_finished, 120, pause=1)
+
+    namespace.ask(THIRD, MODE, "PUT", "nolb")
+    earlier_log = log()
+    namespace.kill_couchdb(THIRD, becomes_ready=False)
+    wait_for_run(earlier_log, "has restarted")
+    assert namespace.ask(THIRD, MODE) == "nolb"
+    # CouchDB saves this value too, and the next step's start must be closed all the same.
+    namespace.ask(THIRD, MODE, "PUT", "false")
+
+
+def test_no_count_is_low_after_a_restart_that_has_missed_writes(namespace, client):
+    client.expect_outage()  # the Service keeps sending requests to the frozen node for a while
+    create(namespace, FIRST, "missed")
+    namespace.signal_couchdb(THIRD, "STOP")
+    fill(namespace, FIRST, "missed", copies=2)
+    with counting(namespace, FIRST, "db-couchdb", "missed"):
+        namespace.kill_couchdb(THIRD)
+        assert namespace.count_own_documents(THIRD, "missed") == DOCUMENTS + 1  # with the view
+    namespace.assert_sessions_work(*PODS)
+
+
+@pytest.mark.runs(TUTORIAL, "kill")
+@pytest.mark.runs(HELM, INSTALL)
+def test_a_new_installation_refuses_to_leave_out_a_pvc(namespace, terminal, client, options):
+    def identity():
+        return namespace.get("secret", "db-couchdb")["data"], namespace.ask(FIRST, "/")["uuid"]
+
+    before, image = identity(), {"--set couchdiscover.image=IMAGE": options}
+    client.expect_outage()
+    follow_section(terminal, 8)
+    namespace.wait_for_no_pods()
+    assert "Use 5 replicas first" in terminal.fail(HELM, INSTALL, image)
+    assert namespace.pods() == []
+    namespace.kubectl("delete", "pvc", "data-db-couchdb-4")
+    terminal.follow(HELM, INSTALL, image)
+    is_the_same = identity() == before
+    assert is_the_same
+
+
+@pytest.mark.runs(HELM, REMOVE_PVCS, DELETE_ALL)
+@pytest.mark.runs(VOLUMES, DESTROY)
+def test_delete_the_data_and_start_over(namespace, cluster, terminal, client, strict):
+    kept = {"db-couchdb", "db-couchdb-uuid", *(f"data-{pod}" for pod in PODS)}
+    terminal.fail(HELM, DELETE_ALL)  # the release is still installed
+    assert kept <= live_names(namespace, "pvc,secrets,configmaps")
+    client.check()
+    client.forget()
+
+    terminal.fail(HELM, REMOVE_PVCS, {"{0,1,2}": "{0,1,2,7}"})
+    assert kept <= live_names(namespace, "pvc,statefulsets,configmaps")
+    terminal.follow(HELM, REMOVE_PVCS)
+    for volume in namespace.get("pv")["items"]:
+        if volume["spec"].get("claimRef", {}).get("namespace") == namespace.name:
+            name = {"${VOLUME:?}": volume["metadata"]["name"]}
+            assert "destroy 1 volume" in terminal.follow(VOLUMES, DESTROY, name)
+    terminal.follow(HELM, DELETE_ALL)
+    kinds = "pvc,secrets,configmaps,jobs,pods,roles,rolebindings,serviceaccounts"
+    assert {name for name in live_names(namespace, kinds) if "db-" in name} == set()
+
+    install_with_a_secret_that_comes_later(namespace, cluster, strict)
+    assert namespace.ask(FIRST, "/_all_dbs") == ["_replicator", "_users", "orders"]
+    client.start()
+
+
+def install_with_a_secret_that_comes_later(namespace, cluster, strict):
+    """Plays the CSI driver, which creates the Secret once a pod has mounted the volume.
+
+    The release has one node, so that the remaining steps restart only one pod.
+    """
+    values = values_on(HELM_GUIDE, "secretProviderClass")
+    values["extraVolumes"] = [{"name": "secrets-store", "emptyDir": {}}]
+    own = [values_file(namespace.folder, values), "replicas=1,databases={orders}"]
+
+    def pod_lacks_secret():
+        pods = namespace.kubectl("get", "pod", FIRST, "--ignore-not-found", "--output=yaml")
+        return 'secret "my-secret" not found' in pods or installation.done()
+
+    with ThreadPoolExecutor(1) as pool:
+        command = cluster.installation(strict, *own, "--wait-for-jobs")
+        installation = pool.submit(replace(cluster, version=HELM_3).succeed, *command)
+        wait_until(pod_lacks_secret, 300, pause=1)
+        keys = ("COUCHDB_USER", "COUCHDB_PASSWORD", "COUCHDB_SECRET", "COUCHDB_ERLANG_COOKIE")
+        namespace.create_secret("my-secret", *keys)
+        installation.result()
+
+
+@pytest.mark.runs(HELM, UNINSTALL, COME_BACK, STOP, START)
+def test_uninstall_come_back_stop_and_start(namespace, terminal, client):
+    terminal.fail(HELM, UNINSTALL, {">db-values": ">no-folder/db-values"})
+    client.check()
+    client.expect_outage()
+    terminal.follow(HELM, UNINSTALL)
+    namespace.wait_for_no_pods()
+    assert "db-couchdiscover-receipt" not in live_names(namespace, "configmaps")
+    terminal.fail(HELM, UNINSTALL)  # a second paste must not empty the file
+    terminal.follow(HELM, COME_BACK)
+    assert namespace.pods() == [FIRST]
+
+    terminal.follow(HELM, STOP)  # the later upgrades show that this leaves no conflict
+    namespace.wait_for_no_pods()
+    terminal.follow(HELM, START)
+    assert "The cluster is ready" in namespace.kubectl("logs", "job/db-couchdiscover-after")
+
+
+@pytest.mark.runs(HELM, SET, REMOVE)
+def test_set_and_remove_a_setting(namespace, terminal, client):
+    client.expect_outage()
+    terminal.follow(HELM, SET)
+    assert namespace.ask(FIRST, "/_node/_local/_config/chttpd")["require_valid_user"] == "true"
+    terminal.follow(HELM, REMOVE)
+    assert "require_valid_user" not in namespace.ask(FIRST, "/_node/_local/_config/chttpd")
+
+
+@pytest.mark.runs(HELM, FORCE)
+def test_resolve_a_conflict(namespace, cluster, terminal):
+    """The changed field is outside the pod template, so that no pod has to restart."""
+    label = "app.kubernetes.io/name"
+    namespace.kubectl("label", "statefulset/db-couchdb", f"{label}=edited", "--overwrite")
+    upgrade = cluster.helm("upgrade", "db", str(CLUSTER_CHART), "--reuse-values")
+    assert_failed(upgrade, "Apply failed with 1 conflict")
+    terminal.follow(HELM, FORCE)
+    assert namespace.get("statefulset", "db-couchdb")["metadata"]["labels"][label] != "edited"
+
+
+@pytest.mark.runs(INSTALLING, "couchdiscover check", "job=run")
+def test_run_a_command_on_this_machine_and_in_a_job(namespace, terminal):
+    assert "The cluster is ready" in terminal.follow(INSTALLING, "couchdiscover check")
+    # The page says to repeat the second line until the pod has started.
+    create_job, log = block_of(ROOT / INSTALLING, "job=run").splitlines()
+    repeated = f"{create_job}\nfor _ in {{1..120}}; do\n{log}\n[ $? = 0 ] && break; sleep 1; done"
+    assert "The cluster is ready" in terminal.paste(repeated).out
+    (job,) = (name for name in live_names(namespace, "jobs") if name.startswith("run-"))
+    namespace.wait_for_job(job).expect(0)

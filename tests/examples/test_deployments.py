@@ -1,7 +1,4 @@
-"""Guards against a chart that renders alone, but not with what real deployments have around it.
-
-``tests/e2e/test_deployments.py`` installs the same setups.
-"""
+"""Guards against a chart that renders alone, but not with what real deployments have around it."""
 
 from collections import Counter
 

@@ -358,6 +358,15 @@ class Namespace:
         for pod in pods:
             assert '"_admin"' in self.bash(pod, GET, "5984", "/_session", f"Cookie: {cookie}"), pod
 
+    def assert_copy_is_refused(self, pod: str) -> None:
+        """Asserts that CouchDB does not start in a copy of a pod, which shares the pod's volume."""
+        options = ["--copy-to=copy", "--same-node", "--profile=restricted", "--container=reopen"]
+        self.kubectl("debug", pod, *options, "--", "sleep", "600")
+        wait_until(lambda: "is a copy of a pod" in self.kubectl("describe", "pod/copy"), 120, 1)
+        statuses = self.get("pod", "copy")["status"]["initContainerStatuses"]
+        assert not any(each.get("containerID") for each in statuses if each["name"] == "couchdb")
+        self.kubectl("delete", "pod", "copy", "--now")
+
     def assert_data_on(self, first: str, size: int) -> None:
         """Asserts that the pod ``first`` sees ``size`` connected members, each with shard
         copies."""

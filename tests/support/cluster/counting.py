@@ -1,0 +1,67 @@
+"""Shows that no pod serves incomplete copies, which answer with status 200 but too few rows."""
+
+from collections import Counter
+from contextlib import contextmanager
+
+from tests.support.cluster.clients import MEMBERS, start_pod
+from tests.support.setups.large_database import VIEW, document, store
+from tests.support.waiting import wait_until
+
+DOCUMENTS = 4600
+"""Each of two ranges gets more than the 2,000 documents that ``--copy-files`` needs."""
+
+COUNT_VIEW = "_design/app/_view/all?start_key=%5B%22k%22%5D"
+"""Counts only the documents of ``fill``, and not those of the writing client."""
+
+COUNTER = f"""
+import sys, threading, time, requests
+def read(path, count):
+    while True:
+        try:
+            options = dict(auth=("shop", "password-of-the-shop"), timeout=5)
+            answer = count(requests.get(sys.argv[1] + path, **options).json())
+        except (requests.RequestException, KeyError):
+            answer = "failed"
+        print(str(answer) + "\\n", end="", flush=True)
+        time.sleep(0.1)
+listing = "_all_docs?limit=1&start_key=%22d{DOCUMENTS - 1:07}%22", lambda body: body["offset"]
+threading.Thread(target=read, args=listing).start()
+read("{COUNT_VIEW}", lambda body: sum(row["value"] for row in body["rows"]))
+"""
+"""Keeps printing two counts: the view's, and the last document's position in the listing."""
+
+
+def create(namespace, pod, database):
+    """Creates a database with two ranges, unless it exists, and gives it a view."""
+    namespace.ask(pod, f"/{database}?q=2", "PUT")
+    assert namespace.ask(pod, f"/{database}/_security", "PUT", MEMBERS)["ok"]
+    store(namespace.ask, pod, database, [VIEW])
+
+
+def fill(namespace, pod, database, copies=3):
+    """Writes the documents, and waits until this many copies have stored them."""
+    path, documents = f"/{database}/_bulk_docs?w={copies}", [*map(document, range(DOCUMENTS))]
+    results = namespace.ask_with_curl(pod, path, "POST", {"docs": documents})
+    assert sum("rev" in result for result in results) == DOCUMENTS
+
+
+@contextmanager
+def counting(namespace, pod, service, database, has_outage=False):
+    """Asserts that no count through a Service is wrong during the block, or right after it.
+
+    Without an outage, most requests must also succeed.
+    """
+
+    def answers():
+        return namespace.kubectl("logs", "counter").split()
+
+    start_pod(namespace, "counter", pod, COUNTER, f"http://{service}:5984/{database}/")
+    try:
+        yield
+        earlier = len(answers())
+        wait_until(lambda: len(answers()) > earlier + 50, 120, pause=1)  # some reach the new pod
+        counts = Counter(answers())
+    finally:
+        namespace.kubectl("delete", "pod", "counter", "--now")
+    assert counts.keys() - {"failed"} == {str(DOCUMENTS)}, counts
+    assert has_outage or counts["failed"] < counts.total() / 2, counts
