@@ -55,18 +55,16 @@ def test_how_far_a_copy_was_pushed(copy, seq):
     assert pushed_seq(copy) == seq
 
 
+REMEMBERED_STATES = {
+    "as the peer remembers it": (Reading(SOURCE, PUSHED), TARGET, False),
+    "an earlier sequence": (Reading(SOURCE, PUSHED), replace(TARGET, update_seq=8), True),
+    "the peer is missing": (MISSING, TARGET, False),
+    "it only lacks a document": (Reading(SOURCE), replace(TARGET, documents=4), False),
+}
+
+
 @pytest.mark.parametrize(
-    ("peer", "copy", "is_older"),
-    [
-        pytest.param(Reading(SOURCE, PUSHED), TARGET, False, id="as the peer remembers it"),
-        pytest.param(
-            Reading(SOURCE, PUSHED), replace(TARGET, update_seq=8), True, id="an earlier sequence"
-        ),
-        pytest.param(MISSING, TARGET, False, id="the peer is missing"),
-        pytest.param(
-            Reading(SOURCE), replace(TARGET, documents=4), False, id="it only lacks a document"
-        ),
-    ],
+    ("peer", "copy", "is_older"), REMEMBERED_STATES.values(), ids=REMEMBERED_STATES
 )
 def test_whether_a_copy_is_older_than_its_peer_remembers(peer, copy, is_older):
     assert knows_later_state(peer, copy) is is_older
@@ -77,33 +75,27 @@ SENDER = Reading(SOURCE, PURGES_SENT)
 UNPURGED = replace(TARGET, purge_seq=0, documents=6)
 
 
-@pytest.mark.parametrize(
-    ("peer", "copy", "seems_so"),
-    [
-        pytest.param(SENDER, UNPURGED, True, id="it has a purged document again"),
-        pytest.param(SENDER, replace(UNPURGED, documents=5, deleted=1), True, id="a deleted one"),
-        pytest.param(MISSING, UNPURGED, False, id="the peer is missing"),
-        pytest.param(Reading(SOURCE), UNPURGED, False, id="it has not received a purge yet"),
-        pytest.param(
-            Reading(replace(SOURCE, purge_seq=2), PURGES_SENT),
-            UNPURGED,
-            False,
-            id="it has not received the last purge yet",
-        ),
-        pytest.param(
-            Reading(replace(SOURCE, purge_seq=2), PURGES_SENT),
-            replace(UNPURGED, documents=7),
-            True,
-            id="that, and it has lost an earlier one",
-        ),
-        pytest.param(SENDER, replace(UNPURGED, purge_seq=1), False, id="it has a new document"),
-        pytest.param(
-            SENDER, replace(UNPURGED, documents=5), False, id="it was filled after the purge"
-        ),
-        pytest.param(
-            SENDER, replace(UNPURGED, documents=4), False, id="that, and it lacks a document"
-        ),
-    ],
-)
+PURGES = {
+    "it has a purged document again": (SENDER, UNPURGED, True),
+    "a deleted one": (SENDER, replace(UNPURGED, documents=5, deleted=1), True),
+    "the peer is missing": (MISSING, UNPURGED, False),
+    "it has not received a purge yet": (Reading(SOURCE), UNPURGED, False),
+    "it has not received the last purge yet": (
+        Reading(replace(SOURCE, purge_seq=2), PURGES_SENT),
+        UNPURGED,
+        False,
+    ),
+    "that, and it has lost an earlier one": (
+        Reading(replace(SOURCE, purge_seq=2), PURGES_SENT),
+        replace(UNPURGED, documents=7),
+        True,
+    ),
+    "it has a new document": (SENDER, replace(UNPURGED, purge_seq=1), False),
+    "it was filled after the purge": (SENDER, replace(UNPURGED, documents=5), False),
+    "that, and it lacks a document": (SENDER, replace(UNPURGED, documents=4), False),
+}
+
+
+@pytest.mark.parametrize(("peer", "copy", "seems_so"), PURGES.values(), ids=PURGES)
 def test_whether_a_copy_seems_to_lack_purges(peer, copy, seems_so):
     assert seems_to_lack_purges(peer, copy) is seems_so

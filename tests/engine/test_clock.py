@@ -9,25 +9,18 @@ from couchdiscover_sandbox.couchdb import clock
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.nodes import create_documents
 
-STARTS = [
-    100.1,
-    pytest.param(1e9, id="30 years", marks=pytest.mark.slow),
-    *(
-        pytest.param(uptime, marks=pytest.mark.slow)
-        for uptime in (0.0, 0.1, 10.3, 30.7, 70.2, 100.0, 110.9, 200.3, 230.6, 500.1, 1000.7)
-    ),
-]
+STARTS = [0.0, 0.1, 10.3, 30.7, 70.2, 100.0, 100.1, 110.9, 200.3, 230.6, 500.1, 1000.7, 1e9]
 """Seconds. Rounding errors change if a wait begins below a power of two and ends above it."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uptime", STARTS)
 def test_a_drain_ends(make_sandbox, monkeypatch, uptime):
     """``drain`` has the most waits, and they restart its deadline."""
     monkeypatch.setattr(clock, "START", uptime)
     sandbox = form_cluster(make_sandbox(4))
     create_documents(sandbox, "couchdb-0", "orders")
-    ended = run(sandbox, "drain", "--pod", "couchdb-0")
-    ended.expect(0)
+    ended = run(sandbox, "drain", "--pod", "couchdb-0").expect(0)
     assert "restart_node" in ended.step_kinds
     assert " for 0 s" not in ended.err
 

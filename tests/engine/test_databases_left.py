@@ -13,6 +13,9 @@ from tests.support.running.runs import run
 from tests.support.setups.move_trouble import with_databases
 from tests.support.setups.nodes import intercept, put
 
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
+
 TIMEOUT = "--timeout=5s"
 
 

@@ -19,6 +19,7 @@ from couchdiscover.output.redaction import Redactor
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import create_documents, intercept, put
+from tests.support.stubs.scripted import SkippedTime
 
 
 class Terminal(io.StringIO):
@@ -26,19 +27,26 @@ class Terminal(io.StringIO):
         return True
 
 
+class Screen:
+    """A display on a stream, with a clock that shows ``seconds``."""
+
+    def __init__(self, monkeypatch, stream=io.StringIO, columns=120):
+        monkeypatch.setenv("TERM", "xterm")
+        monkeypatch.setenv("COLUMNS", str(columns))
+        monkeypatch.setattr(sys, "stderr", output := stream())
+        log.set_up("INFO", Redactor(), as_json=False)
+        self.seconds, self.read = 0.0, output.getvalue
+        self.display = ProgressDisplay(lambda: self.seconds)
+
+
 @pytest.mark.parametrize("stream", [Terminal, io.StringIO])
 def test_a_bar_on_a_terminal_and_lines_in_a_log(monkeypatch, stream):
-    monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setenv("COLUMNS", "120")
-    monkeypatch.setattr(sys, "stderr", output := stream())
-    log.set_up("INFO", Redactor(), as_json=False)
-    seconds = 0.0
-    display = ProgressDisplay(lambda: seconds)
-    for seconds in range(61):
-        display.show(Progress(Work.COPYING, 80 - seconds, 80))
+    screen = Screen(monkeypatch, stream)
+    for screen.seconds in range(61):
+        screen.display.show(Progress(Work.COPYING, 80 - screen.seconds, 80))
     log.LOGGER.info("A line [with] brackets")
-    display.close()
-    text = output.getvalue()
+    screen.display.close()
+    text = screen.read()
     assert f"Copying: {60 if stream is Terminal else 52} of 80 databases done" in text
     assert "A line [with] brackets" in text
     if stream is Terminal:
@@ -47,40 +55,24 @@ def test_a_bar_on_a_terminal_and_lines_in_a_log(monkeypatch, stream):
         assert text.count("Copying") == 6  # after 2 s, then every 10 s
 
 
-def test_a_wait_shows_the_seconds_that_are_left(monkeypatch):
-    monkeypatch.setattr(sys, "stderr", output := io.StringIO())
-    log.set_up("INFO", Redactor(), as_json=False)
-    seconds = 0.0
-    display = ProgressDisplay(lambda: seconds)
-    for seconds in range(13):
-        display.show(Progress(Work.INDEXING, 65 - seconds, 65, SECONDS))
-    assert output.getvalue().endswith("Waiting for indexes: 53 s left\n")
-
-
-def test_a_repeated_line_of_a_wait_counts_on(monkeypatch):
-    monkeypatch.setattr(sys, "stderr", output := io.StringIO())
-    log.set_up("INFO", Redactor(), as_json=False)
-    seconds = 0.0
-    display = ProgressDisplay(lambda: seconds)
-    display.show(Progress(Work.INDEXING, 65, 65, SECONDS))
-    seconds = 12
-    display.repeat()
-    assert output.getvalue().endswith("Waiting for indexes: 53 s left\n")
+def test_a_wait_shows_the_seconds_that_are_left_and_counts_on_in_repeated_lines(monkeypatch):
+    screen = Screen(monkeypatch)
+    for screen.seconds in range(13):
+        screen.display.show(Progress(Work.INDEXING, 65 - screen.seconds, 65, SECONDS))
+    assert screen.read().endswith("Waiting for indexes: 53 s left\n")
+    screen.seconds = 24
+    screen.display.repeat()
+    assert screen.read().endswith("Waiting for indexes: 41 s left\n")
 
 
 def test_the_bar_of_a_large_move_fits_80_columns(monkeypatch):
-    monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setenv("COLUMNS", "80")
-    monkeypatch.setattr(sys, "stderr", output := Terminal())
-    log.set_up("INFO", Redactor(), as_json=False)
-    seconds, total = 0.0, 400 * 10**9
-    display = ProgressDisplay(lambda: seconds)
+    screen, total = Screen(monkeypatch, Terminal, columns=80), 400 * 10**9
     heading = "Moving 12,000 shard copies (400.0 GB), round 2, phase 1 of 5"
-    display.set_heading(heading)
-    for seconds in (0, 600):
-        display.show(Progress(Work.COPYING, total - seconds * 10**7, total, BYTES))
-    display.close()
-    text = re.sub(r"\x1b\[[\d;?]*[a-zA-Z]", "", output.getvalue())
+    screen.display.set_heading(heading)
+    for screen.seconds in (0, 600):
+        screen.display.show(Progress(Work.COPYING, total - screen.seconds * 10**7, total, BYTES))
+    screen.display.close()
+    text = re.sub(r"\x1b\[[\d;?]*[a-zA-Z]", "", screen.read())
     *_, first, second = filter(None, map(str.strip, text.splitlines()))
     assert first == heading
     assert re.fullmatch(r"Copying: .* left, .*/s, about \d+ min +[━╸╺ ]{8,} \d:\d\d:\d\d", second)
@@ -88,30 +80,17 @@ def test_the_bar_of_a_large_move_fits_80_columns(monkeypatch):
 
 
 def test_a_long_observation_is_not_silent(monkeypatch):
-    monkeypatch.setattr(sys, "stderr", output := io.StringIO())
-    log.set_up("INFO", Redactor(), as_json=False)
-    seconds = 0.0
-    display = ProgressDisplay(lambda: seconds)
-    with display.reading():
-        for seconds in range(35):  # noqa: B007 - the display reads it
-            display.repeat()
-    seconds = 100
-    display.repeat()
-    assert output.getvalue().count("Still reading") == 3
-
-
-class Time:
-    seconds = 0.0
-
-    def monotonic(self):
-        return self.seconds
-
-    def sleep(self, seconds):
-        self.seconds += seconds
+    screen = Screen(monkeypatch)
+    with screen.display.reading():
+        for screen.seconds in range(35):
+            screen.display.repeat()
+    screen.seconds = 100
+    screen.display.repeat()
+    assert screen.read().count("Still reading") == 3
 
 
 def test_only_work_that_gets_further_than_ever_moves_the_deadline():
-    clock = Clock(Time())
+    clock = Clock(SkippedTime())
     deadline, display = Deadline(0, clock), ProgressDisplay(clock.now)
     watchdog = Watchdog(deadline, display)
 
@@ -140,8 +119,7 @@ def test_only_work_that_gets_further_than_ever_moves_the_deadline():
 
 
 @pytest.mark.slow
-def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_refill_is_not_done_because_its_node_is_down(sandbox):
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.pause_replication("couchdb-2")
     sandbox.lose_volume("couchdb-2")
@@ -152,8 +130,7 @@ def test_a_refill_is_not_done_because_its_node_is_down(make_sandbox):
             sandbox.stop("couchdb-2")
 
     intercept(sandbox, stop)
-    ended = run(sandbox, "--timeout=6s")
-    assert ended.code == 4
+    ended = run(sandbox, "--timeout=6s").expect(4)
     assert "Refilling: " in ended.err
     assert ", 0 left" not in ended.err
 
@@ -176,9 +153,7 @@ def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox):
 
     intercept(sandbox, refuse_last_edit)
     for restarts in (1, 0):
-        ended = run(sandbox, "drain", "--pod=couchdb-2", "--timeout=30s")
-        ended.expect(4, "of the test")
+        ended = run(sandbox, "drain", "--pod=couchdb-2", "--timeout=30s").expect(4, "of the test")
         assert sum(request.path.endswith("/_restart") for request in ended.requests) == restarts
     sandbox.intercept = None
-    ended = run(sandbox, "drain", "--pod=couchdb-2")
-    ended.expect(0, step_kinds=["finish_move"])
+    run(sandbox, "drain", "--pod=couchdb-2").expect(0, step_kinds=["finish_move"])

@@ -111,16 +111,9 @@ def not_joined(make):
     return make(3)
 
 
-@pytest.mark.parametrize(
-    "situation",
-    [
-        grown,
-        *(
-            pytest.param(situation, marks=pytest.mark.slow)
-            for situation in (not_joined, restored, with_a_lost_volume, drained)
-        ),
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize("situation", [grown, not_joined, restored, with_a_lost_volume, drained])
 def test_commands_that_only_read(make_sandbox, situation):
     """They take no lease either. Logins and POSTs that only read do not count."""
     sandbox = situation(make_sandbox)

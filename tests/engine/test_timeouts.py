@@ -12,8 +12,9 @@ from couchdiscover.engine.verdicts import CORRECT_FIRST, TRY_AGAIN
 from couchdiscover.output.listing import LONGEST
 from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.testbed import API
-from tests.support.running.runs import call_after_requests, form_cluster, run
-from tests.support.setups.nodes import Make, create_documents, intercept, put
+from tests.support.running.runs import call_after_requests, run
+from tests.support.setups.nodes import create_documents, intercept, put
+from tests.support.setups.orders import grown
 
 pytestmark = pytest.mark.slow
 
@@ -28,12 +29,11 @@ BROKEN = Response(500, {"error": "badmatch", "reason": "eio"})
 
 
 @pytest.mark.parametrize("command", READING)
-def test_without_the_kubernetes_api_nothing_is_known(make_sandbox: Make, command: str) -> None:
+def test_without_the_kubernetes_api_nothing_is_known(make_sandbox, command):
     sandbox = make_sandbox(1)
     closed = sandbox.kubeconfig.with_name("closed")
     closed.write_text(re.sub(r"(http://[0-9.]+):\d+", r"\1:1", sandbox.kubeconfig.read_text()))
-    ended = run(sandbox, *command.split(), "--kubeconfig", str(closed))
-    assert ended.code == 4
+    ended = run(sandbox, *command.split(), "--kubeconfig", str(closed)).expect(4)
     assert "Nothing is known about the cluster. Cannot reach the Kubernetes API" in ended.last_line
     assert run(sandbox, *command.split(), "--statefulset=typo").code == 3
     intercept(sandbox, lambda pod, _: Response(503, {}) if pod == API else None)
@@ -41,9 +41,8 @@ def test_without_the_kubernetes_api_nothing_is_known(make_sandbox: Make, command
 
 
 @pytest.mark.parametrize("timeout", ["7s", "8s", "9s"])
-def test_a_step_fails_and_the_last_try_has_no_time(make_sandbox, timeout):
+def test_a_step_fails_and_the_last_try_has_no_time(sandbox, timeout):
     """Each try takes a while, so the deadline ends one of them, or the observation after it."""
-    sandbox = form_cluster(make_sandbox(3))
 
     def fail_slowly(_, request):
         if (request.method, request.path) != ("PUT", "/orders"):
@@ -52,31 +51,24 @@ def test_a_step_fails_and_the_last_try_has_no_time(make_sandbox, timeout):
         return BROKEN
 
     intercept(sandbox, fail_slowly)
-    ended = run(sandbox, "--ensure-db=orders", f"--timeout={timeout}")
-    assert ended.code == 4
+    ended = run(sandbox, "--ensure-db=orders", f"--timeout={timeout}").expect(4)
     assert "PUT /orders returned 500 badmatch: eio" in ended.last_line
     assert "Kubernetes" not in ended.last_line
     assert re.search(r" DEBUG .* returned 500 badmatch: eio", ended.err)
 
 
 def test_a_move_names_why_it_cannot_create_a_file(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.scale(4)
-    form_cluster(sandbox)
+    sandbox = grown(make_sandbox)
 
     def refuse(pod, request):
         return BROKEN if pod == "couchdb-3" and "/shards/" in request.path else None
 
     intercept(sandbox, refuse)
-    ended = run(sandbox, "rebalance", "--timeout=10s")
-    assert ended.code == 4
-    assert "500 badmatch: eio" in ended.last_line
+    run(sandbox, "rebalance", "--timeout=10s").expect(4, "500 badmatch: eio")
 
 
 @pytest.mark.parametrize("status", [400, 500])
-def test_a_read_fails_and_the_plan_goes_on_without_it(make_sandbox, status):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_read_fails_and_the_plan_goes_on_without_it(sandbox, status):
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.network.skip(60)
     sandbox.lose_volume("couchdb-2")
@@ -88,8 +80,7 @@ def test_a_read_fails_and_the_plan_goes_on_without_it(make_sandbox, status):
 
     intercept(sandbox, refuse)
     for pod in (None, "couchdb-2"):
-        ended = run(sandbox, "--timeout=3s", pod=pod)
-        assert ended.code == 4
+        ended = run(sandbox, "--timeout=3s", pod=pod).expect(4)
         assert re.search(
             "Timed out waiting for .*couchdb-2.* failed to ask couchdb-2", ended.last_line
         )
@@ -102,15 +93,13 @@ def test_a_failure_that_is_over_is_not_named(make_sandbox):
     sandbox.stop("couchdb-2")
     failures = [BROKEN]
     intercept(sandbox, lambda pod, _: failures.pop() if pod == "couchdb-1" and failures else None)
-    ended = run(sandbox, "--timeout=5s")
-    ended.expect(4)
+    ended = run(sandbox, "--timeout=5s").expect(4)
     assert failures == []
     assert "couchdb-2 to answer: connection refused" in ended.last_line
     assert "eio" not in ended.last_line
 
 
-def test_the_log_names_each_pod_for_which_it_waits(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_the_log_names_each_pod_for_which_it_waits(sandbox):
     sandbox.stop("couchdb-1")
 
     def swap():
@@ -124,14 +113,12 @@ def test_the_log_names_each_pod_for_which_it_waits(make_sandbox):
 
 
 @pytest.mark.parametrize(("words", "code"), [("rebalance", 4), ("scale --replicas=3", 3)])
-def test_only_moves_wait_for_the_end_of_a_maintenance(make_sandbox, words, code):
-    sandbox = form_cluster(make_sandbox(3))
+def test_only_moves_wait_for_the_end_of_a_maintenance(sandbox, words, code):
     put(sandbox, "couchdb-1", "/_node/_local/_config/couchdb/maintenance_mode", "true")
     run(sandbox, *words.split(), "--timeout=3s").expect(code, "Maintenance mode is on: couchdb-1")
 
 
-def test_a_member_without_its_role_binding_stays_out(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_member_without_its_role_binding_stays_out(sandbox):
     sandbox.api.forbid("*", "*")
     run(sandbox, pod="couchdb-2").expect(5, "Forbidden")
 
@@ -147,13 +134,8 @@ def test_a_member_without_its_role_binding_stays_out(make_sandbox):
         ("rebalance", "/_bulk_docs", 500),
     ],
 )
-def test_another_try_is_advised_only_if_it_can_help(
-    make_sandbox: Make, command: str, path: str, status: int
-) -> None:
-    sandbox = form_cluster(make_sandbox(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.scale(4)
-    form_cluster(sandbox)
+def test_another_try_is_advised_only_if_it_can_help(make_sandbox, command, path, status):
+    sandbox = grown(make_sandbox)
 
     def reject(_, request):
         is_meant = path in request.path and (command != "rebalance" or "shards" in request.path)
@@ -161,12 +143,11 @@ def test_another_try_is_advised_only_if_it_can_help(
 
     intercept(sandbox, reject)
     message = run(sandbox, *command.split(), "--timeout=60s").expect(4).json["message"]
-    assert f"returned {status}" in message
+    assert f"returned {status} refused: always" in message
     assert message.endswith(TRY_AGAIN if status == 500 else CORRECT_FIRST)
 
 
-def test_one_rejection_is_not_the_reason_of_a_timeout(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_one_rejection_is_not_the_reason_of_a_timeout(sandbox):
     answers = iter([Response(400, {"error": "refused", "reason": "once"})])
 
     def reject_once(_, request):

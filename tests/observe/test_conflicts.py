@@ -47,19 +47,15 @@ def with_empty_users(ordinal, holder):
     return node(ordinal, maps=[users], empty_system_databases=frozenset({"_users"}))
 
 
-@pytest.mark.parametrize(
-    ("nodes", "pods"),
-    [
-        pytest.param([node(0), with_empty_users(1, 1)], [], id="only one node has it"),
-        pytest.param(
-            [with_empty_users(0, 0), with_empty_users(1, 1)], [1], id="the cluster has it"
-        ),
-        pytest.param(
-            [node(0), with_empty_users(1, 1), with_empty_users(2, 2)], [2], id="two new nodes"
-        ),
-        pytest.param([node(0), with_empty_users(1, DEAD)], [1], id="under an old name"),
-    ],
-)
+DUPLICATES = {
+    "only one node has it": ([node(0), with_empty_users(1, 1)], []),
+    "the cluster has it": ([with_empty_users(0, 0), with_empty_users(1, 1)], [1]),
+    "two new nodes": ([node(0), with_empty_users(1, 1), with_empty_users(2, 2)], [2]),
+    "under an old name": ([node(0), with_empty_users(1, DEAD)], [1]),
+}
+
+
+@pytest.mark.parametrize(("nodes", "pods"), DUPLICATES.values(), ids=DUPLICATES)
 def test_which_empty_databases_are_duplicates(nodes, pods):
     seen = observation(*nodes, size=len(nodes))
     found = with_join_conflicts(ScriptedNodes(seen, {REVS_DIFF: knowing()}).readers)

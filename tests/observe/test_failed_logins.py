@@ -12,20 +12,13 @@ from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_TRIES
 from couchdiscover_sandbox.couchdb.accounts import LOCKOUT_FAILURES
 from couchdiscover_sandbox.couchdb.node import SlowStart
 from tests.support.running.runs import call_after_requests, form_cluster, run
-from tests.support.setups.nodes import Make, fail_requests, intercept
+from tests.support.setups.nodes import fail_requests, intercept
 from tests.support.setups.situations import configure
 
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}
 COMMANDS = [
-    "run",
-    "scale --replicas=2",
-    *(
-        pytest.param(command, marks=pytest.mark.slow)
-        for command in (
-            *("plan", "check", "check --wait", "adopt", "rebalance", "drain --replicas=2"),
-            *("drain --cancel", "scale --replicas=4", "scale --phase=after"),
-        )
-    ),
+    *("run", "plan", "check", "check --wait", "adopt", "rebalance", "drain --replicas=2"),
+    *("drain --cancel", "scale --replicas=2", "scale --replicas=4", "scale --phase=after"),
 ]
 STARTING = "couchdb-1"
 WITHIN_THE_PAUSE = SlowStart(hashing=LAST_LOGIN_PAUSE - 1)
@@ -44,12 +37,13 @@ def restart_slowly(sandbox, slow_start):
     sandbox.restart(STARTING)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("is_rolling_out", [False, True])
 @pytest.mark.parametrize("command", COMMANDS)
 def test_two_commands_with_a_wrong_password_do_not_lock_the_account(
-    make_sandbox: Make, command: str, is_rolling_out: bool
-) -> None:
-    sandbox = form_cluster(make_sandbox(3))
+    sandbox, command, is_rolling_out
+):
     sandbox.set_rollout(is_running=is_rolling_out)
     for _ in range(2):
         ended = run(sandbox, *command.split(), COUCHDISCOVER_TIMEOUT="20s", **WRONG)
@@ -58,9 +52,8 @@ def test_two_commands_with_a_wrong_password_do_not_lock_the_account(
     assert most_failed_logins(sandbox) < LOCKOUT_FAILURES
 
 
-def test_the_parts_of_a_command_remember_the_former_password(make_sandbox):
+def test_the_parts_of_a_command_remember_the_former_password(sandbox):
     """The Secret has changed, and no pod has restarted yet."""
-    sandbox = form_cluster(make_sandbox(3))
     former = sandbox.deployment.password
     run(sandbox, "scale", "--replicas=3", COUCHDB_FORMER_PASSWORD=former, **WRONG).expect(0)
     assert most_failed_logins(sandbox) == 1
@@ -96,6 +89,8 @@ def test_a_new_node_gets_time_to_hash_its_password(make_sandbox, monkeypatch, po
     assert most_failed_logins(sandbox) > 0
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 def test_failed_logins_are_forgotten_once_the_node_has_accepted_one(make_sandbox):
     """The node starts again and again while we wait for its peer, and each start costs a login."""
     sandbox = make_sandbox(2)
@@ -114,25 +109,19 @@ def test_failed_logins_are_forgotten_once_the_node_has_accepted_one(make_sandbox
     assert all(sent.status != 403 for sent in ended.requests), "the account was locked"
 
 
-def test_a_member_may_take_any_time_to_hash_its_password(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_member_may_take_any_time_to_hash_its_password(sandbox):
+    restart_slowly(sandbox, MUCH_LONGER)
+    checked = run(sandbox, "check")
+    assert checked.code not in (0, 5)
+    assert "credentials_refused" not in checked.out
     restart_slowly(sandbox, MUCH_LONGER)
     ended = run(sandbox, "--timeout=60s").expect(0)
     assert f"{STARTING} to finish starting" in ended.err
     assert "password is incorrect" not in ended.json["message"]
 
 
-def test_a_command_that_does_not_wait_does_not_blame_a_starting_member(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
-    restart_slowly(sandbox, MUCH_LONGER)
-    ended = run(sandbox, "check")
-    assert ended.code not in (0, 5)
-    assert "credentials_refused" not in ended.out
-
-
 @pytest.mark.slow
-def test_a_member_that_starts_with_another_password_is_blamed_afterwards(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_member_that_starts_with_another_password_is_blamed_afterwards(sandbox):
     old = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
     sandbox.rotate(password="the-new-one")
     restart_slowly(sandbox, MUCH_LONGER)
@@ -142,8 +131,7 @@ def test_a_member_that_starts_with_another_password_is_blamed_afterwards(make_sa
     assert all(sent.status != 403 for sent in ended.requests)
 
 
-def test_a_peer_that_lists_no_administrators_yet_is_not_blamed(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_peer_that_lists_no_administrators_yet_is_not_blamed(sandbox):
     restart_slowly(sandbox, SlowStart(loading=10))
     ended = run(sandbox, pod="couchdb-0").expect(0)
     assert any(STARTING in sent.path and sent.status == 200 for sent in ended.requests)

@@ -17,28 +17,23 @@ from tests.support.setups.nodes import (
 )
 
 
-@pytest.mark.parametrize("words", [(), ("--wait",)])
-def test_a_complete_cluster_passes_without_a_write(any_sandbox, words):
-    sandbox = form_cluster(any_sandbox(3))
-    ended = run(sandbox, "check", *words)
-    ended.expect(0, result="done", problems={})
-    assert ended.connections == [3, 3, 3]
-    assert ended.written == set()
+def test_a_complete_cluster_passes_without_a_write(simulated_sandbox):
+    sandbox = form_cluster(simulated_sandbox(3))
+    for words in ((), ("--wait",)):
+        ended = run(sandbox, "check", *words).expect(0, result="done", problems={}, written=set())
+        assert ended.connections == [3, 3, 3]
 
 
 def test_nodes_that_have_not_joined_fail_the_check(make_sandbox):
-    ended = run(make_sandbox(3), "check")
-    ended.expect(3, result="incomplete", written=set())
+    ended = run(make_sandbox(3), "check").expect(3, result="incomplete", written=set())
     assert "couchdb-1 and couchdb-2 have not joined the cluster." in ended.last_line
 
 
-def test_a_node_that_is_down(make_sandbox):
+def test_a_node_that_is_down(sandbox):
     """``check`` fails while a node cannot be read. ``check --wait`` ends when the node is back."""
-    sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-1")
     for words, code in ((), 3), (("--wait", "--timeout", "2s"), 4):
-        ended = run(sandbox, "check", *words)
-        ended.expect(code, written=set())
+        ended = run(sandbox, "check", *words).expect(code, written=set())
         assert ended.connections == [2, None, 2]
         assert "couchdb-1" in ended.json["message"]
     call_after_requests(
@@ -47,10 +42,9 @@ def test_a_node_that_is_down(make_sandbox):
     assert run(sandbox, "check", "--wait").code == 0
 
 
-def test_documents_that_are_written_during_the_check(make_sandbox):
+def test_documents_that_are_written_during_the_check(sandbox):
     """A client writes between the reads of two copies. The copy that was read first must not count
     as an older, restored one."""
-    sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
 
     def write():
@@ -63,9 +57,8 @@ def test_documents_that_are_written_during_the_check(make_sandbox):
     assert run(sandbox, "check").problems == {}
 
 
-def test_a_copy_that_lacks_an_edit_is_incomplete(make_sandbox):
+def test_a_copy_that_lacks_an_edit_is_incomplete(sandbox):
     """The copy has as many documents as the other copies."""
-    sandbox = form_cluster(make_sandbox(3))
     put(sandbox, "couchdb-0", "/orders?q=1")
     put(sandbox, "couchdb-0", "/orders/a", {})
     sandbox.network.skip(60)
@@ -108,10 +101,8 @@ def with_files_that_cannot_be_read(sandbox):
         (with_files_that_cannot_be_read, "copies_unreadable"),
     ],
 )
-def test_data_that_cannot_be_read_fails_the_check(make_sandbox, damage, reason):
-    sandbox = form_cluster(make_sandbox(3))
+def test_data_that_cannot_be_read_fails_the_check(sandbox, damage, reason):
     create_documents(sandbox, "couchdb-0", "orders")
     damage(sandbox)
     sandbox.network.skip(60)
-    ended = run(sandbox, "check")
-    ended.expect(3, reason=reason)
+    run(sandbox, "check").expect(3, reason=reason)

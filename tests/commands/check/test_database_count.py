@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, fail_requests, intercept, put, stop_pods
+from tests.support.running.runs import run
+from tests.support.setups.nodes import ask, fail_requests, intercept, put, stop_pods
 from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.shard_files import without_maps
 
@@ -15,10 +15,7 @@ def assert_count(sandbox, count, *words):
 
 
 @pytest.mark.parametrize("command", ["check", "adopt"])
-def test_system_databases_and_deleted_ones_are_not_counted(
-    make_sandbox: Make, command: str
-) -> None:
-    sandbox = form_cluster(make_sandbox(3))
+def test_system_databases_and_deleted_ones_are_not_counted(sandbox, command):
     assert_count(sandbox, 0, command)
     for database in ("_global_changes", "orders", "shop%2F_replicator", "deleted"):
         put(sandbox, "couchdb-0", f"/{database}")
@@ -38,25 +35,17 @@ def test_a_clone_whose_replications_are_held_has_a_count(make_sandbox):
     assert_count(sandbox.clone_into("copy", separate=True), 1, "adopt", "--replications=hold")
 
 
-def test_a_stopped_pod_could_know_more_databases(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
-    stop_pods(sandbox, "couchdb-2")
-    assert_count(sandbox, None, "check", "--for=serving")
-
-
-def test_a_member_without_a_pod_could_know_more_databases(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
-    sandbox.scale(2)
-    assert_count(sandbox, None, "check", "--for=serving")
-
-
 def test_shard_maps_that_cannot_be_read_give_no_count(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     intercept(sandbox, fail_requests(*sandbox.pods, path="/_node/_local/_dbs/_all_docs"))
     assert run(sandbox, "check").json["application_databases"] is None
 
 
-def test_a_cluster_without_pods_is_not_called_empty(make_sandbox):
+def test_a_pod_that_is_stopped_or_gone_could_know_more_databases(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
+    stop_pods(sandbox, "couchdb-2")
+    assert_count(sandbox, None, "check", "--for=serving")
+    sandbox.scale(2)
+    assert_count(sandbox, None, "check", "--for=serving")
     sandbox.scale(0)
     assert_count(sandbox, None, "check")

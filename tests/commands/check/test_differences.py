@@ -20,8 +20,7 @@ def test_settings_that_differ_on_one_node_cause_a_warning(any_sandbox):
     assert run(form_cluster(sandbox), "check").problems == {}
     for setting in ("cors/origins", "couchdb/max_document_size"):
         put(sandbox, "couchdb-1", f"{CONFIG}/{setting}", "50000123")
-    ended = run(sandbox, "check")
-    ended.expect(0, problems={"configuration_differs": "warning"})
+    ended = run(sandbox, "check").expect(0, problems={"configuration_differs": "warning"})
     assert ended.json["problems"][0]["subjects"] == [
         "[cors] origins",
         "[couchdb] max_document_size",
@@ -30,8 +29,7 @@ def test_settings_that_differ_on_one_node_cause_a_warning(any_sandbox):
     assert "50000123" not in ended.out + ended.err
 
 
-def test_a_node_lacks_a_feature(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_node_lacks_a_feature(sandbox):
 
     def welcome(pod, request):
         features = ["reshard"] if pod == "couchdb-2" else ["reshard", "search"]
@@ -42,13 +40,11 @@ def test_a_node_lacks_a_feature(make_sandbox):
     assert "nodes: 'feature search' (couchdb-2)." in run(sandbox, "check").json["warnings"][0]
 
 
-def test_one_range_has_two_of_three_copies(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_one_range_has_two_of_three_copies(sandbox):
     put(sandbox, "couchdb-0", "/orders?q=2")
     first = "00000000-7fffffff"
     edit_map(sandbox, "orders", lambda by_range: {**by_range, first: by_range[first][:2]})
-    ended = run(sandbox, "check")
-    ended.expect(0, problems={"copies_too_few": "warning"})
+    ended = run(sandbox, "check").expect(0, problems={"copies_too_few": "warning"})
     assert "orders (2 of 3)" in ended.json["warnings"][0]
     assert run(sandbox, "rebalance").code == 0
     assert run(sandbox, "check").problems == {}

@@ -13,7 +13,8 @@ from tests.support.setups.nodes import ask
 from tests.support.setups.scaling import put_claim, with_data
 from tests.support.setups.situations import make_cluster, pass_time
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
 
 REPEAT = "To continue, repeat `couchdiscover drain`"
 
@@ -56,19 +57,14 @@ def test_a_pod_is_not_drained_while_only_its_old_file_has_a_document(make_sandbo
     assert REPEAT in run(sandbox, "check").out
 
 
-def test_a_pod_is_not_called_drained_while_another_is_unavailable(make_sandbox):
-    sandbox = make_cluster(make_sandbox, 4)
-    succeed(sandbox, "drain --replicas=3")
-    sandbox.stop("couchdb-1")
-    assert "Pods are drained" not in run(sandbox, "check").out
-
-
-def test_the_table_calls_a_pod_drained_only_while_that_can_be_confirmed(make_sandbox):
+def test_a_pod_is_called_drained_only_while_that_can_be_confirmed(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     for words in (["drain", "--replicas=3"], ["check"]):
         assert run(sandbox, *words).expect(0).json["nodes"][3]["status"] == "drained", words
     sandbox.stop("couchdb-1")
-    assert run(sandbox, "check").json["nodes"][3]["status"] == "no copies"
+    ended = run(sandbox, "check")
+    assert ended.json["nodes"][3]["status"] == "no copies"
+    assert "Pods are drained" not in ended.out
 
 
 @pytest.mark.parametrize("has_lost_volume", [False, True])

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
 import pytest
@@ -13,7 +12,6 @@ from tests.support.running.runs import form_cluster, run
 from tests.support.setups.move_trouble import fill_volume
 from tests.support.setups.nodes import put, send_request
 from tests.support.setups.orders import with_settled_orders
-from tests.support.setups.sandbox import Sandbox
 
 PODS = [f"couchdb-{number}" for number in range(3)]
 HINT = "`couchdiscover check --write-test`"
@@ -32,11 +30,12 @@ def with_copy_behind(make, *, is_full):
 
 
 def test_a_plain_check_writes_nothing_and_names_the_command_that_tells(make_sandbox):
-    ended = run(with_copy_behind(make_sandbox, is_full=True), "check")
-    ended.expect(3, "full disk", HINT)
+    ended = run(with_copy_behind(make_sandbox, is_full=True), "check").expect(3, "full disk", HINT)
     assert not [request for request in ended.requests if request.method in ("PUT", "DELETE")]
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("is_full", [True, False])
 @pytest.mark.parametrize(("words", "code"), [("check --write-test", 3), ("run --timeout=20s", 4)])
 def test_a_command_that_fails_for_a_copy_probes_the_disks(make_sandbox, words, code, is_full):
@@ -45,8 +44,6 @@ def test_a_command_that_fails_for_a_copy_probes_the_disks(make_sandbox, words, c
 
 
 # --- real nodes on small file systems ---
-
-Resize = Callable[[Sandbox, str, int], None]
 
 
 @pytest.fixture

@@ -104,53 +104,47 @@ def test_the_error_that_no_pod_is_ready_comes_after_its_possible_causes():
     assert with_unready_error(seen, [UNREADY, NO_ZONE]) == [NO_ZONE, error]
 
 
-@pytest.mark.parametrize(
-    ("seen", "problems", "failures", "text"),
-    [
-        pytest.param(
-            observation(*cluster(0, 1, 2)),
-            [NO_ZONE],
-            {},
-            "The cluster serves clients.",
-            id="most errors do not stop clients",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1, 2)),
-            [UNMAPPED],
-            {},
-            "Waiting: Files are unmapped",
-            id="clients would hide unmapped files",
-        ),
-        pytest.param(
-            observation(member(0), size=1),
-            [],
-            {"couchdb-0": "orders"},
-            "Waiting for couchdb-0 to open orders",
-            id="a finished node cannot open a database",
-        ),
-        pytest.param(
-            observation(node(0), size=1),
-            [],
-            {"couchdb-0": "_users"},
-            "Waiting: couchdb-0 has not finished the cluster setup. Run `couchdiscover run`",
-            id="the missing setup is why a node cannot open a database",
-        ),
-        pytest.param(
-            observation(member(0, up="nolb"), size=1),
-            [NO_ZONE],
-            {},
-            "Waiting: A zone is empty",
-            id="no node serves, and an error could be why",
-        ),
-        pytest.param(
-            observation(member(0, up="nolb"), size=1),
-            [],
-            {},
-            "Waiting: No node can serve clients",
-            id="no node serves, and no reason is known",
-        ),
-    ],
-)
+SERVING = {
+    "most errors do not stop clients": (
+        observation(*cluster(0, 1, 2)),
+        [NO_ZONE],
+        {},
+        "The cluster serves clients.",
+    ),
+    "clients would hide unmapped files": (
+        observation(*cluster(0, 1, 2)),
+        [UNMAPPED],
+        {},
+        "Waiting: Files are unmapped",
+    ),
+    "a finished node cannot open a database": (
+        observation(member(0), size=1),
+        [],
+        {"couchdb-0": "orders"},
+        "Waiting for couchdb-0 to open orders",
+    ),
+    "the missing setup is why a node cannot open a database": (
+        observation(node(0), size=1),
+        [],
+        {"couchdb-0": "_users"},
+        "Waiting: couchdb-0 has not finished the cluster setup. Run `couchdiscover run`",
+    ),
+    "no node serves, and an error could be why": (
+        observation(member(0, up="nolb"), size=1),
+        [NO_ZONE],
+        {},
+        "Waiting: A zone is empty",
+    ),
+    "no node serves, and no reason is known": (
+        observation(member(0, up="nolb"), size=1),
+        [],
+        {},
+        "Waiting: No node can serve clients",
+    ),
+}
+
+
+@pytest.mark.parametrize(("seen", "problems", "failures", "text"), SERVING.values(), ids=SERVING)
 def test_whether_the_cluster_serves_clients(seen, problems, failures, text):
     verdict = plan_serving(seen, problems, failures)
     assert isinstance(verdict, Done | Wait)
@@ -161,36 +155,31 @@ def test_whether_the_cluster_serves_clients(seen, problems, failures, text):
     ) == text
 
 
-@pytest.mark.parametrize(
-    ("seen", "for_clients", "symptom"),
-    [
-        pytest.param(
-            observation(node(0, FORMER), size=1),
-            False,
-            "couchdb-0 has not removed the former members.",
-            id="a former member",
-        ),
-        pytest.param(
-            observation(node(0, FORMER), size=1),
-            True,
-            "couchdb-0 has not finished the cluster setup.",
-            id="a former member does not matter to clients",
-        ),
-        pytest.param(
-            observation(node(0), node(1), node(2)),
-            True,
-            "couchdb-1 and couchdb-2 have not joined the cluster.",
-            id="two pods",
-        ),
-        pytest.param(
-            observation(*map(node, range(8)), size=8),
-            False,
-            "couchdb-1, couchdb-2, couchdb-3, couchdb-4, couchdb-5 and 2 more have not joined the "
-            "cluster.",
-            id="too many pods to name",
-        ),
-    ],
-)
+SYMPTOMS = {
+    "a former member": (
+        observation(node(0, FORMER), size=1),
+        False,
+        "couchdb-0 has not removed the former members.",
+    ),
+    "a former member does not matter to clients": (
+        observation(node(0, FORMER), size=1),
+        True,
+        "couchdb-0 has not finished the cluster setup.",
+    ),
+    "two pods": (
+        observation(node(0), node(1), node(2)),
+        True,
+        "couchdb-1 and couchdb-2 have not joined the cluster.",
+    ),
+    "too many pods to name": (
+        observation(*map(node, range(8)), size=8),
+        False,
+        "couchdb-1, couchdb-2, couchdb-3, couchdb-4, couchdb-5 and 2 more have not joined the cluster.",
+    ),
+}
+
+
+@pytest.mark.parametrize(("seen", "for_clients", "symptom"), SYMPTOMS.values(), ids=SYMPTOMS)
 def test_what_run_has_not_done(seen, for_clients, symptom):
     wait = wait_for_run(seen, for_clients=for_clients)
     assert wait is not None

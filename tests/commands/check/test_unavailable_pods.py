@@ -22,7 +22,6 @@ import pytest
 from couchdiscover.observe.copies import search
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Response
-from couchdiscover_sandbox.real import RealNode
 from tests.support.running.many_databases import add_databases
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.setups.move_trouble import dies_when_copies_are_named
@@ -38,18 +37,18 @@ from tests.support.setups.nodes import (
 )
 from tests.support.setups.orders import with_replicated_orders, with_settled_orders
 from tests.support.setups.scaling import with_data
-from tests.support.setups.shard_files import (
-    edit_map,
-    files_of,
-    name_wrong_node,
-    split_on_one_node,
-)
+from tests.support.setups.shard_files import edit_map, files_of, name_wrong_node, split_on_one_node
 from tests.support.setups.situations import add_member, configure, pass_time, reconnect
 from tests.support.waiting import wait_until
 
 FIRST, SECOND, DEAD_POD = "couchdb-0", "couchdb-1", "couchdb-2"
 SHARD_MAP = "/_node/_local/_dbs/orders"
 YES = f"The other nodes have all ranges of {DEAD_POD}."
+
+
+@pytest.fixture
+def sandbox(make_sandbox):
+    return with_settled_orders(make_sandbox)
 
 
 def check(sandbox, *words):
@@ -80,8 +79,8 @@ def names(sandbox, *pods):
 # --- the usual answers ---
 
 
-def test_no_while_a_database_has_its_only_copy_on_the_pod(newest_or_real):
-    sandbox = with_replicated_orders(newest_or_real)
+def test_no_while_a_database_has_its_only_copy_on_the_pod(make_sandbox):
+    sandbox = with_replicated_orders(make_sandbox)
     assert run(sandbox, "check").json["unavailable_pods"] == []
     single = create_database_on(sandbox, names(sandbox, DEAD_POD))
     sandbox.stop(DEAD_POD)
@@ -94,8 +93,7 @@ def test_no_while_a_database_has_its_only_copy_on_the_pod(newest_or_real):
     assert YES in run(sandbox, "check", "--output=text").expect(3).out.splitlines()
 
 
-def test_a_single_copy_on_another_pod_does_not_matter(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_a_single_copy_on_another_pod_does_not_matter(sandbox):
     create_database_on(sandbox, names(sandbox, SECOND))
     stop_pods(sandbox, DEAD_POD)
     assert check(sandbox)["message"] == YES
@@ -112,9 +110,10 @@ def test_the_halves_of_a_split_copy_stand_for_the_whole(make_sandbox, stopped):
 # --- a listed copy is empty or outdated ---
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("state", ["unnoticed", "refilling", "closed"])
-def test_a_copy_on_a_new_volume_does_not_count(make_sandbox, state):
-    sandbox = with_settled_orders(make_sandbox)
+def test_a_copy_on_a_new_volume_does_not_count(sandbox, state):
     pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
     for number in range(3):
         put(sandbox, FIRST, f"/{pair}/d{number}", {})
@@ -130,18 +129,16 @@ def test_a_copy_on_a_new_volume_does_not_count(make_sandbox, state):
     assert "orders" in check(sandbox)["unverified_databases"]
 
 
-def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(newest_or_real):
+def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(make_sandbox):
     """Both new copies can be equal, because they lack the same documents."""
-    sandbox = with_replicated_orders(newest_or_real)
+    sandbox = with_replicated_orders(make_sandbox)
     for pod in (FIRST, SECOND):
         sandbox.stop(pod)
         sandbox.wipe(pod)
-        if not sandbox.is_real:
-            sandbox.pause_replication(pod)
+        sandbox.pause_replication(pod)
     for pod in (FIRST, SECOND):
         sandbox.start(pod)
-    if not sandbox.is_real:
-        pass_time(sandbox)
+    pass_time(sandbox)
     sandbox.stop(DEAD_POD, kill=True)
     assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
     for pod in (FIRST, SECOND):
@@ -149,8 +146,7 @@ def test_two_refills_from_the_dead_pod_do_not_vouch_for_each_other(newest_or_rea
     assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
 
 
-def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_a_copy_that_has_missed_writes_does_not_count(sandbox):
     sandbox.stop(SECOND)
     put(sandbox, FIRST, "/orders/missed", {})
     sandbox.pause_replication(SECOND)
@@ -162,10 +158,10 @@ def test_a_copy_that_has_missed_writes_does_not_count(make_sandbox):
     assert check(sandbox)["message"] == YES
 
 
+@pytest.mark.in_ci
 @pytest.mark.slow
-def test_the_answer_does_not_cover_a_write_that_only_the_dead_pod_has(make_sandbox):
+def test_the_answer_does_not_cover_a_write_that_only_the_dead_pod_has(sandbox):
     """That write got status 202, and the two other copies agree with each other."""
-    sandbox = with_settled_orders(make_sandbox)
     separate(sandbox, DEAD_POD)
     put(sandbox, DEAD_POD, "/orders/missed", {})
     for pod in (FIRST, SECOND):
@@ -176,8 +172,8 @@ def test_the_answer_does_not_cover_a_write_that_only_the_dead_pod_has(make_sandb
     assert check(sandbox)["message"] == YES
 
 
-def test_a_single_other_copy_could_have_missed_writes(newest_or_real):
-    sandbox = form_cluster(newest_or_real(3))
+def test_a_single_other_copy_could_have_missed_writes(make_sandbox):
+    sandbox = form_cluster(make_sandbox(3))
     pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
     sandbox.stop(SECOND)
     put(sandbox, DEAD_POD, f"/{pair}/missed", {})
@@ -186,15 +182,13 @@ def test_a_single_other_copy_could_have_missed_writes(newest_or_real):
     assert_unknown(sandbox, f"only one other copy, which could be behind: {pair}.")
 
 
-def test_a_node_in_maintenance_mode_does_not_count(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_a_node_in_maintenance_mode_does_not_count(sandbox):
     configure(sandbox, [SECOND], "couchdb/maintenance_mode", "true")
     sandbox.stop(DEAD_POD)
     assert_unknown(sandbox, "Only 1 of 3 members")
 
 
-def test_a_database_that_is_being_moved_is_not_verified(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_a_database_that_is_being_moved_is_not_verified(sandbox):
     shard_map = ask(sandbox, FIRST, SHARD_MAP)
     source, target = sandbox.nodes[DEAD_POD].name, sandbox.nodes[SECOND].name
     moves = {range_: [source, target, True, 1000] for range_ in shard_map["by_range"]}
@@ -207,38 +201,34 @@ def test_a_database_that_is_being_moved_is_not_verified(make_sandbox):
 # --- a listed copy is missing or unreadable ---
 
 
-def test_missing_files_do_not_count(newest_or_real):
-    sandbox = with_replicated_orders(newest_or_real)
-    sandbox.stop(DEAD_POD)
-    for pod in (FIRST, SECOND):
-        if isinstance(node := sandbox.nodes[pod], RealNode):
-            for file in node.data.glob("shards/*/orders.*.couch"):
-                file.unlink()
-        else:
-            for path in files_of(sandbox, pod, "orders"):
-                del sandbox.node(pod).volume.shards[path]
-    assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
-
-
-def test_files_that_couchdb_creates_again_during_the_check_do_not_count(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
-    sandbox.stop(DEAD_POD)
+def lose_files(sandbox):
+    """Deletes the other pods' files of ``orders``. Returns a function that creates empty ones."""
     volumes = [sandbox.node(pod).volume.shards for pod in (FIRST, SECOND)]
-    paths = [*files_of(sandbox, FIRST, "orders")]
-    for shards, path in product(volumes, paths):
+    places = [*product(volumes, files_of(sandbox, FIRST, "orders"))]
+    for shards, path in places:
         del shards[path]
 
     def create_empty_files():
-        for shards, path in product(volumes, paths):
+        for shards, path in places:
             shards[path] = File()
 
-    call_after_requests(sandbox, "orders.", create_empty_files, times=0)
+    return create_empty_files
+
+
+def test_missing_files_do_not_count(sandbox):
+    sandbox.stop(DEAD_POD)
+    lose_files(sandbox)
+    assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
+
+
+def test_files_that_couchdb_creates_again_during_the_check_do_not_count(sandbox):
+    sandbox.stop(DEAD_POD)
+    call_after_requests(sandbox, "orders.", lose_files(sandbox), times=0)
     assert_unknown(sandbox, "verified: orders.")
 
 
 @pytest.mark.parametrize("damaged", [[SECOND], [FIRST, SECOND]], ids=["one", "both"])
-def test_unreadable_copies_do_not_count(make_sandbox, damaged):
-    sandbox = with_settled_orders(make_sandbox)
+def test_unreadable_copies_do_not_count(sandbox, damaged):
     sandbox.stop(DEAD_POD)
 
     def fail(pod, request):
@@ -255,6 +245,8 @@ def test_unreadable_copies_do_not_count(make_sandbox, damaged):
 # --- a listed copy was not read ---
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 def test_only_all_copies_reads_beyond_the_sample(make_sandbox, monkeypatch):
     monkeypatch.setattr(search, "SEARCH_SECONDS", 0.0)  # each observation reads only one batch
     sandbox = form_cluster(make_sandbox(3))
@@ -267,8 +259,7 @@ def test_only_all_copies_reads_beyond_the_sample(make_sandbox, monkeypatch):
     assert check(sandbox, "--all-copies")["message"] == YES
 
 
-def test_a_check_for_serving_reads_too_little(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_a_check_for_serving_reads_too_little(sandbox):
     sandbox.stop(DEAD_POD)
     assert check(sandbox, "--for=serving")["ranges_elsewhere"] == "unknown"
 
@@ -296,8 +287,7 @@ def test_a_member_outside_the_statefulset_does_not_count(make_sandbox):
 # --- the shard maps do not show what the pod stores ---
 
 
-def test_the_only_responding_node_has_missed_a_database(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_the_only_responding_node_has_missed_a_database(sandbox):
     sandbox.stop(FIRST)
     put(sandbox, SECOND, "/missed")
     stop_pods(sandbox, SECOND, DEAD_POD)
@@ -305,16 +295,14 @@ def test_the_only_responding_node_has_missed_a_database(make_sandbox):
     assert_unknown(sandbox, "shard maps could be missing")
 
 
-def test_the_responding_nodes_have_files_without_a_shard_map(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_the_responding_nodes_have_files_without_a_shard_map(sandbox):
     sandbox.stop(DEAD_POD)
     path, file = files_of(sandbox, FIRST, "orders").popitem()
     sandbox.node(FIRST).volume.shards[path.replace("orders", "unmapped")] = file.copy()
     assert_unknown(sandbox, "no shard map: unmapped.")
 
 
-def test_a_losing_shard_map_could_list_the_pod(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_a_losing_shard_map_could_list_the_pod(sandbox):
     separate(sandbox, DEAD_POD)
     for pod in (FIRST, DEAD_POD):
         put(sandbox, pod, SHARD_MAP, ask(sandbox, pod, SHARD_MAP) | {"edited": pod})
@@ -324,23 +312,20 @@ def test_a_losing_shard_map_could_list_the_pod(make_sandbox):
     assert_unknown(sandbox, "conflicting shard maps: orders.")
 
 
-def test_the_pod_is_not_a_member(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_the_pod_is_not_a_member(sandbox):
     sandbox.stop(DEAD_POD)
     remove_member(sandbox, FIRST, sandbox.nodes[DEAD_POD].name)
     pass_time(sandbox)
     assert_unknown(sandbox, "No responding node knows its node name")
 
 
-def test_the_pod_could_have_the_files_of_an_unknown_node(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_the_pod_could_have_the_files_of_an_unknown_node(sandbox):
     name_wrong_node(sandbox)
     sandbox.stop(DEAD_POD)
     assert_unknown(sandbox, "list unknown nodes")
 
 
-def test_no_node_responds(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_no_node_responds(sandbox):
     stop_pods(sandbox, *sandbox.pods)
     assert_unknown(sandbox, "No responding node")
     assert "ranges" not in run(sandbox, "check", "--output=text").out
@@ -364,14 +349,14 @@ def test_a_volume_that_was_refilled_without_the_pod_is_not_trusted(make_sandbox)
     assert check(sandbox, "--all-copies")["ranges_elsewhere"] == "yes"
 
 
-def test_volumes_that_run_has_never_marked_are_named_as_the_cause(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
+def test_volumes_that_run_has_never_marked_are_named_as_the_cause(sandbox):
     for pod in sandbox.pods:
         del sandbox.node(pod).dbs.local["couchdiscover"]
     sandbox.stop(DEAD_POD)
     assert_unknown(sandbox, "`couchdiscover run` has never verified their volumes.")
 
 
+@pytest.mark.in_ci
 @pytest.mark.slow
 def test_an_unfinished_move_is_named_and_can_end_on_a_new_volume(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
@@ -413,7 +398,8 @@ def test_yes_although_clients_create_databases(make_sandbox, path):
     assert next(numbers) > 1
 
 
-def test_yes_on_real_nodes_with_a_database_for_each_user(real_sandbox):
+@pytest.mark.slow
+def test_real_nodes_say_yes_while_clients_create_databases_but_not_without_files(real_sandbox):
     sandbox, done = with_replicated_orders(real_sandbox), threading.Event()
     sandbox.stop(DEAD_POD, kill=True)
 
@@ -432,6 +418,11 @@ def test_yes_on_real_nodes_with_a_database_for_each_user(real_sandbox):
             done.set()
     client.result()
     assert set(messages) == {YES}
+
+    for pod in (FIRST, SECOND):  # the nodes still have these files open
+        for file in sandbox.nodes[pod].data.glob("shards/*/orders.*.couch"):
+            file.unlink()
+    assert check(sandbox, "--all-copies")["ranges_elsewhere"] != "yes"
 
 
 def hide_until_second_reading(sandbox, database, *, with_map=True):
@@ -455,13 +446,14 @@ def hide_until_second_reading(sandbox, database, *, with_map=True):
     call_after_requests(sandbox, "/statefulsets/", arrive)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("with_map", [True, False], ids=["with its map", "only its files"])
 @pytest.mark.parametrize("clock", ["right", "ahead"])
 def test_an_old_database_that_arrives_late_is_not_taken_for_a_new_one(
-    make_sandbox, monkeypatch, clock, with_map
+    sandbox, monkeypatch, clock, with_map
 ):
     """Only the dead pod has its documents. ``clock`` is that of the node that has created it."""
-    sandbox = with_settled_orders(make_sandbox)
     with monkeypatch.context() as patch:
         wall = sandbox.network.wall
         patch.setattr(sandbox.network, "wall", lambda: wall() + (3600 if clock == "ahead" else 0))
@@ -472,28 +464,22 @@ def test_an_old_database_that_arrives_late_is_not_taken_for_a_new_one(
     assert_unknown(sandbox, ": late.")
 
 
-def test_old_files_that_are_created_again_between_two_listings_do_not_count(make_sandbox):
+def test_old_files_that_are_created_again_between_two_listings_do_not_count(sandbox):
     """A new database makes the check list the files a second time."""
-    sandbox = with_settled_orders(make_sandbox)
     pass_time(sandbox)
     sandbox.stop(DEAD_POD)
-    volumes = [sandbox.node(pod).volume.shards for pod in (FIRST, SECOND)]
-    paths = [*files_of(sandbox, FIRST, "orders")]
-    for shards, path in product(volumes, paths):
-        del shards[path]
+    create_empty_files = lose_files(sandbox)
 
     def create_files():
         sandbox.ask(FIRST, "PUT", "/user")
-        for shards, path in product(volumes, paths):
-            shards[path] = File()
+        create_empty_files()
 
     call_after_requests(sandbox, "/_dbs/_all_docs", create_files, times=0)
     assert_unknown(sandbox, "verified: orders.")
 
 
 @pytest.mark.parametrize(("copies", "answer"), [(1, "no"), (2, "unknown")])
-def test_a_new_database_needs_a_majority_of_its_copies_elsewhere_too(make_sandbox, copies, answer):
-    sandbox = with_settled_orders(make_sandbox)
+def test_a_new_database_needs_a_majority_of_its_copies_elsewhere_too(sandbox, copies, answer):
     sandbox.stop(DEAD_POD)
 
     def create():  # with three ranges, each node is listed for some
@@ -517,6 +503,7 @@ def after_a_scale_down(make, nodes):
     return sandbox
 
 
+@pytest.mark.in_ci
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [4, 5])
 def test_yes_beside_drained_members_that_run_has_not_removed(make_sandbox, nodes):
@@ -525,6 +512,7 @@ def test_yes_beside_drained_members_that_run_has_not_removed(make_sandbox, nodes
     assert check(sandbox, "--all-copies")["message"] == YES
 
 
+@pytest.mark.in_ci
 @pytest.mark.slow
 def test_one_node_is_no_majority_beside_a_drained_member(make_sandbox):
     sandbox = after_a_scale_down(make_sandbox, 4)
@@ -535,6 +523,8 @@ def test_one_node_is_no_majority_beside_a_drained_member(make_sandbox):
     assert_unknown(sandbox, "Only 1 of 3 members")
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("state", ["empty, but not drained", "cordoned, but with copies"])
 def test_a_member_that_has_left_without_a_whole_drain_still_counts(make_sandbox, state):
     sandbox = with_settled_orders(make_sandbox, 3 if state.startswith("empty") else 4)

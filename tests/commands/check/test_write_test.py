@@ -4,6 +4,11 @@ A node with a full volume passes a check that only reads. The write test must no
 and must clean up even if a response is lost or a node dies.
 """
 
+import itertools
+import math
+
+import pytest
+
 from couchdiscover.commands.check.write_test import CLUSTER_DB, NODE_LOCAL_DB, TEST_ID_PREFIX
 from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import form_cluster, run
@@ -28,8 +33,7 @@ def test_it_passes_and_leaves_nothing(any_sandbox):
     before = contents(sandbox)
     for database in (NODE_LOCAL_DB, CLUSTER_DB):
         put(sandbox, "couchdb-1", f"{database}/{TEST_ID_PREFIX}1700000000-killed", {})
-    ended = run(sandbox, "check", "--write-test")
-    ended.expect(0, "write test passed on 3 nodes")
+    run(sandbox, "check", "--write-test").expect(0, "write test passed on 3 nodes")
     assert contents(sandbox) == before
 
 
@@ -47,8 +51,7 @@ def test_each_node_is_written_through_and_read_through_another(make_sandbox):
     assert pods == {"PUT": ["0", "1", "2"], "GET": ["1", "2", "0"]}
 
 
-def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(sandbox):
     full = Response(500, {"error": "badmatch", "reason": "{error,enospc}"})
 
     def refuse(pod, request):
@@ -58,23 +61,8 @@ def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(make_sandbox):
 
     intercept(sandbox, refuse)
     assert run(sandbox, "check").code == 0
-    ended = run(sandbox, "check", "--write-test")
-    assert ended.code == 3
+    ended = run(sandbox, "check", "--write-test").expect(3)
     assert "The disks of these pods are full: couchdb-1 (enospc)." in ended.last_line
-
-
-def test_a_write_whose_answer_is_lost_is_deleted(make_sandbox):
-    sandbox = form_cluster(make_sandbox(2))
-    before = contents(sandbox)
-
-    def lose_answer(_, request, proceed):
-        answer = proceed()
-        is_test_write = request.method == "PUT" and request.path.startswith(CLUSTER_DB)
-        return Wire(reset=True) if is_test_write else answer
-
-    sandbox.intercept = lose_answer
-    assert run(sandbox, "check", "--write-test").code == 3
-    assert contents(sandbox) == before
 
 
 def test_a_node_that_does_not_see_the_write(make_sandbox):
@@ -86,18 +74,15 @@ def test_a_node_that_does_not_see_the_write(make_sandbox):
         return missing if pod == "couchdb-1" and is_test_document else None
 
     intercept(sandbox, hide_document)
-    ended = run(sandbox, "check", "--write-test")
-    ended.expect(3, "read through couchdb-1")
+    run(sandbox, "check", "--write-test").expect(3, "read through couchdb-1")
 
 
 def test_nothing_is_written_to_a_cluster_that_is_not_ready(make_sandbox):
     for nodes in (0, 2):
-        ended = run(make_sandbox(nodes), "check", "--write-test")
-        ended.expect(3, written=set())
+        run(make_sandbox(nodes), "check", "--write-test").expect(3, written=set())
 
 
-def test_a_node_dies_after_its_write(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_node_dies_after_its_write(sandbox):
     before, written = contents(sandbox), list[str]()
 
     def die(pod, request, proceed):
@@ -113,8 +98,7 @@ def test_a_node_dies_after_its_write(make_sandbox):
     assert contents(sandbox) == before
 
 
-def test_a_copy_that_deletes_late(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_copy_that_deletes_late(sandbox):
     deleted = list[str]()
 
     def list_once_more(_, request):
@@ -144,15 +128,16 @@ def test_a_document_that_stays_after_its_deletion(make_sandbox):
     assert ask(sandbox, "couchdb-0", foreign)
 
 
-def test_a_write_that_stalls_once(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
-    before, stalls = contents(sandbox), [Wire(reset=True)]
+@pytest.mark.parametrize(("database", "losses", "code"), [("", 1, 0), (CLUSTER_DB, math.inf, 3)])
+def test_a_write_whose_answer_is_lost_is_repeated_and_deleted(sandbox, database, losses, code):
+    before, writes = contents(sandbox), itertools.count()
 
-    def stall(_, request, proceed):
+    def lose_answer(_, request, proceed):
         answer = proceed()
-        return stalls.pop() if request.method == "PUT" and stalls else answer
+        is_meant = request.method == "PUT" and request.path.startswith(database)
+        return Wire(reset=True) if is_meant and next(writes) < losses else answer
 
-    sandbox.intercept = stall
-    run(sandbox, "check", "--write-test").expect(0)
-    assert stalls == []
+    sandbox.intercept = lose_answer
+    run(sandbox, "check", "--write-test").expect(code)
+    assert next(writes) > 0
     assert contents(sandbox) == before

@@ -10,6 +10,8 @@ from tests.support.running.runs import run
 from tests.support.setups.nodes import ask, start_pod, stop_pods
 from tests.support.setups.situations import QUICK, configure, make_cluster
 
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
 
 def shared(sandbox, pods):
     """Returns the different triples of UUID, session secret and password hash."""
@@ -18,8 +20,8 @@ def shared(sandbox, pods):
     return {tuple(config.get(part, {}).get(key) for part, key in keys) for config in configs}
 
 
-def test_a_pending_new_pod_does_not_hold_up_the_settings(newest_or_real):
-    sandbox = make_cluster(newest_or_real, secret="")
+def test_a_pending_new_pod_does_not_hold_up_the_settings(make_sandbox):
+    sandbox = make_cluster(make_sandbox, secret="")
     right = shared(sandbox, sandbox.pods)
     sandbox.scale(5, running=False)
     sandbox.set_phase("couchdb-4", "pending")
@@ -28,8 +30,8 @@ def test_a_pending_new_pod_does_not_hold_up_the_settings(newest_or_real):
     assert shared(sandbox, sandbox.pods[:4]) == right
 
 
-def test_a_restarted_node_does_not_outvote_an_absent_one(newest_or_real):
-    sandbox = make_cluster(newest_or_real, 2)
+def test_a_restarted_node_does_not_outvote_an_absent_one(make_sandbox):
+    sandbox = make_cluster(make_sandbox, 2)
     uuid = ask(sandbox, "couchdb-0", "/")["uuid"]
     stop_pods(sandbox, "couchdb-0")
     sandbox.restart("couchdb-1")
@@ -41,10 +43,9 @@ def test_a_restarted_node_does_not_outvote_an_absent_one(newest_or_real):
     assert {ask(sandbox, pod, "/")["uuid"] for pod in sandbox.pods} == {uuid}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "setting"), [(3, "couchdb/uuid"), (5, "chttpd_auth/secret")])
-def test_a_change_on_most_nodes_is_kept(newest_or_real, nodes, setting):
-    sandbox = make_cluster(newest_or_real, nodes, secret="")
+def test_a_change_on_most_nodes_is_kept(make_sandbox, nodes, setting):
+    sandbox = make_cluster(make_sandbox, nodes, secret="")
     *absent, present = sandbox.pods[: nodes // 2 + 1]
     configure(sandbox, [*absent, present], setting, "a" * 32)
     right = shared(sandbox, [present])

@@ -21,62 +21,51 @@ JOB = "Run `couchdiscover adopt` in a Job."
 AGAIN = "Create the StatefulSet again (--cascade=orphan)"
 
 
-@pytest.mark.parametrize(
-    ("seen", "advice"),
-    [
-        pytest.param(
-            observation(RENAMED, node(1), size=2, own_pod=1),
-            f"{SCALE} Or run `adopt` in a Job.",
-            id="the first pod has all data",
-        ),
-        pytest.param(
-            observation(RENAMED, node(1), size=2, own_pod=1, has_hook=True),
-            SCALE,
-            id="a failed hook kills the node, so a Job cannot reach it",
-        ),
-        pytest.param(
-            observation(RENAMED, node(1), own_pod=1, absent=(2,)),
-            f"{SCALE} Or run `adopt` in a Job.",
-            id="a pod is absent, but all volumes are found",
-        ),
-        pytest.param(
-            observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,)),
-            f"{AGAIN} with podManagementPolicy: Parallel. {JOB}",
-            id="a pod that cannot start could have data",
-        ),
-        pytest.param(
-            observation(ONE_OF_TWO, node(1), own_pod=1, starts_in_order=False),
-            JOB,
-            id="with Parallel, that pod can start",
-        ),
-        pytest.param(
-            observation(ONE_OF_TWO, node(1), size=2, own_pod=1),
-            f"{SCALE} Or run `adopt` in a Job.",
-            id="a volume is missing, but all pods answer",
-        ),
-        pytest.param(
-            observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,), has_hook=True),
-            f"Stop all clients. {AGAIN} with podManagementPolicy: Parallel and without the "
-            f"postStart hook. {JOB}",
-            id="without its hook, the empty pod would get requests",
-        ),
-        pytest.param(
-            observation(node(0), node(1, maps=[OLD_MAP], files=OLD_FILES), size=2, own_pod=0),
-            JOB,
-            id="a scale-down would remove the pod with the data",
-        ),
-        pytest.param(
-            observation(RENAMED, node(1, maps=[database("b", 1)]), size=2, own_pod=1),
-            JOB,
-            id="a scale-down would keep the pod that stays out",
-        ),
-        pytest.param(
-            observation(RENAMED, node(1, 2), node(2, 1), own_pod=1),
-            JOB,
-            id="the empty pods are members already",
-        ),
-    ],
-)
+ADVICE = {
+    "the first pod has all data": (
+        observation(RENAMED, node(1), size=2, own_pod=1),
+        f"{SCALE} Or run `adopt` in a Job.",
+    ),
+    "a failed hook kills the node, so a Job cannot reach it": (
+        observation(RENAMED, node(1), size=2, own_pod=1, has_hook=True),
+        SCALE,
+    ),
+    "a pod is absent, but all volumes are found": (
+        observation(RENAMED, node(1), own_pod=1, absent=(2,)),
+        f"{SCALE} Or run `adopt` in a Job.",
+    ),
+    "a pod that cannot start could have data": (
+        observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,)),
+        f"{AGAIN} with podManagementPolicy: Parallel. {JOB}",
+    ),
+    "with Parallel, that pod can start": (
+        observation(ONE_OF_TWO, node(1), own_pod=1, starts_in_order=False),
+        JOB,
+    ),
+    "a volume is missing, but all pods answer": (
+        observation(ONE_OF_TWO, node(1), size=2, own_pod=1),
+        f"{SCALE} Or run `adopt` in a Job.",
+    ),
+    "without its hook, the empty pod would get requests": (
+        observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,), has_hook=True),
+        f"Stop all clients. {AGAIN} with podManagementPolicy: Parallel and without the postStart hook. {JOB}",
+    ),
+    "a scale-down would remove the pod with the data": (
+        observation(node(0), node(1, maps=[OLD_MAP], files=OLD_FILES), size=2, own_pod=0),
+        JOB,
+    ),
+    "a scale-down would keep the pod that stays out": (
+        observation(RENAMED, node(1, maps=[database("b", 1)]), size=2, own_pod=1),
+        JOB,
+    ),
+    "the empty pods are members already": (
+        observation(RENAMED, node(1, 2), node(2, 1), own_pod=1),
+        JOB,
+    ),
+}
+
+
+@pytest.mark.parametrize(("seen", "advice"), ADVICE.values(), ids=ADVICE)
 def test_a_blocked_pod_advises_a_way_to_adopt_that_fits_its_setup(seen, advice):
     verdict = decide_readiness(seen)
     assert isinstance(verdict, Refuse)

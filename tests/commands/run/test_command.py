@@ -4,6 +4,8 @@ Neither failure should keep a verified member from becoming Ready, but neither m
 clients before it has joined the cluster.
 """
 
+import pytest
+
 from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover.engine.runner import TRIES
 from couchdiscover_sandbox.http import Request, Response
@@ -70,15 +72,16 @@ def fail_first_settings(sandbox, failures):
     return writes
 
 
-def test_a_step_that_was_reported_as_failed_is_not_sent_again(make_sandbox):
+def test_a_step_that_was_reported_as_failed_is_not_sent_again(sandbox):
     """If it then succeeded, the warning would be wrong."""
-    sandbox = form_cluster(make_sandbox(3))
     sandbox.replace(POD)
     writes = fail_first_settings(sandbox, TRIES)
     assert "Failed to copy shared settings" in str(run(sandbox, pod=POD).expect(0).json["warnings"])
     assert len(writes) == TRIES
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 def test_a_session_secret_that_the_setup_needs_is_tried_until_it_is_set(make_sandbox):
     sandbox = make_sandbox(2, secret=False)
     writes = fail_first_settings(sandbox, 2 * TRIES + 1)

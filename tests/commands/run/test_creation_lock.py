@@ -11,6 +11,9 @@ from tests.support.running.runs import form_cluster, run, start
 from tests.support.running.scheduler import Scheduler
 from tests.support.setups.nodes import ask, assert_ready, finish_setup
 
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
+
 ENTRIES = "/_node/_local/_config/couchdiscover"
 BUSY = "another request could still be setting up the cluster"
 
@@ -27,7 +30,6 @@ def lose_releases(sandbox):
     sandbox.intercept = intercept
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("missing", ["all", "_replicator", "orders"])
 def test_two_jobs_take_turns(make_sandbox, missing):
     """Both find the lock free, and write their entries at the same moment."""
@@ -62,7 +64,6 @@ def test_two_jobs_take_turns(make_sandbox, missing):
     assert_ready(sandbox)
 
 
-@pytest.mark.slow
 def test_a_cluster_is_not_finished_again(make_sandbox):
     """Another run finishes it after the observation. CouchDB would copy the settings again."""
     sandbox = make_sandbox(3)
@@ -73,8 +74,7 @@ def test_a_cluster_is_not_finished_again(make_sandbox):
         return proceed()
 
     sandbox.intercept = intercept
-    ended = run(sandbox)
-    ended.expect(0, step_kinds=["add_node", "add_node"])
+    ended = run(sandbox).expect(0, step_kinds=["add_node", "add_node"])
     assert sum(creates_database(each.request) for each in ended.requests) == 1
 
 
@@ -86,23 +86,18 @@ def test_a_lock_that_is_not_released_expires(make_sandbox):
     early = run(sandbox, "--ensure-db=orders", "--timeout=3s")
     assert (early.code, early.written) == (4, set())
     assert BUSY in early.last_line
-    ended = run(sandbox, "--ensure-db=orders")
-    ended.expect(0, step_kinds=["create_database"])
+    ended = run(sandbox, "--ensure-db=orders").expect(0, step_kinds=["create_database"])
     assert ended.err.count(BUSY) == 1
 
 
-@pytest.mark.slow
-def test_the_lock_stays_after_a_request_without_an_answer(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_the_lock_stays_after_a_request_without_an_answer(sandbox):
     sandbox.intercept = lambda _, request, proceed: (
         Wire(reset=True) if creates_database(request) else proceed()
     )
-    ended = run(sandbox, "--ensure-db=orders", "--timeout=10s")
-    ended.expect(4)
+    ended = run(sandbox, "--ensure-db=orders", "--timeout=10s").expect(4)
     assert sum(creates_database(each.request) for each in ended.requests) == 1
 
 
-@pytest.mark.slow
 def test_the_lock_lasts_for_many_slow_requests(make_sandbox):
     sandbox, is_locked = form_cluster(make_sandbox(3)), list[bool]()
 
@@ -118,8 +113,6 @@ def test_the_lock_lasts_for_many_slow_requests(make_sandbox):
     assert is_locked == [True] * 8
 
 
-@pytest.mark.slow
-@pytest.mark.in_ci
 def test_simultaneous_jobs_leave_no_conflicts(real_sandbox):
     """With more nodes than copies, CouchDB chooses other nodes for each request."""
     sandbox = real_sandbox(4)

@@ -47,12 +47,10 @@ def restarted(make):
 )
 def test_run_takes_exactly_the_steps_that_the_dry_run_listed(make_sandbox, situation):
     sandbox = situation(make_sandbox)
-    told = run(sandbox, "plan")
-    told.expect(3, result="incomplete", written=set())
+    told = run(sandbox, "plan").expect(3, result="incomplete", written=set())
     assert steps(run(sandbox, "run", "--dry-run")) == steps(told) != []
     assert steps(run(sandbox)) == steps(told)
-    nothing = run(sandbox, "plan")
-    nothing.expect(0, result="done", steps=[])
+    run(sandbox, "plan").expect(0, result="done", steps=[])
 
 
 def test_in_a_pod_it_is_that_pods_plan(make_sandbox):
@@ -65,7 +63,6 @@ def test_a_dry_run_does_not_wait_for_a_stopped_pod(make_sandbox):
     """A real run would wait for the stopped pod."""
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-1")
-    ended = run(sandbox, "plan")
-    ended.expect(3, written=set())
+    ended = run(sandbox, "plan").expect(3, written=set())
     assert "couchdb-1" in ended.json["message"]
     assert ended.json["elapsed_seconds"] < 10

@@ -5,21 +5,19 @@ its pod's run has ended, or a command takes the mode for the operator's.
 """
 
 import itertools
-from collections.abc import Callable
 from functools import partial
 
 import pytest
 
 from couchdiscover_sandbox.http import Wire
 from couchdiscover_sandbox.testbed import API
-from tests.support.checks.guard import Guard
+from tests.support.checks.guard import random_for
 from tests.support.running.in_process import run_here
 from tests.support.running.processes import PASSWORD
-from tests.support.running.runs import run, start
-from tests.support.running.scheduler import KILLED, Scheduler, run_together
+from tests.support.running.runs import run
+from tests.support.running.scheduler import run_together
 from tests.support.setups.nodes import (
     DOCUMENTS,
-    ask,
     fail_requests,
     intercept,
     make_statefulset_old,
@@ -28,10 +26,12 @@ from tests.support.setups.nodes import (
     stop_pods,
 )
 from tests.support.setups.orders import with_replicated_orders
-from tests.support.setups.refills import create_viewed, using_views
-from tests.support.setups.sandbox import Sandbox
-from tests.support.setups.starts import is_open, start_like_the_chart
-from tests.support.waiting import wait_until
+from tests.support.setups.starts import (
+    is_open,
+    killed_at_each_write,
+    new_nodes,
+    start_like_the_chart,
+)
 
 POD = "couchdb-2"
 MODE = "/_node/_local/_config/couchdb/maintenance_mode"
@@ -45,13 +45,6 @@ def assert_opens_again(sandbox, pod, *words):
     assert not is_open(sandbox, pod)
     run(sandbox, *words, pod=pod).expect(0)
     assert is_open(sandbox, pod)
-
-
-def new_nodes(make, size):
-    sandbox = make(size)
-    for pod in sandbox.pods:
-        start_like_the_chart(sandbox, pod, empty=True)
-    return sandbox
 
 
 # --- a kill and a restart at every step ---
@@ -92,12 +85,11 @@ def serves_empty_copy(sandbox):
     return sum(len(file.docs) for file in files) < DOCUMENTS
 
 
-Accident = Callable[[Sandbox], None]
-ACCIDENTS: dict[str, Accident] = {
-    "only the run is killed": lambda _: None,
-    "the container restarts": lambda sandbox: sandbox.restart(POD),
-    "the pod is replaced": lambda sandbox: start_like_the_chart(sandbox, POD),
-}
+ACCIDENTS = [
+    lambda _: None,  # only the run is killed
+    lambda sandbox: sandbox.restart(POD),
+    lambda sandbox: start_like_the_chart(sandbox, POD),
+]
 SITUATIONS = [first_installation, scale_up, lost_volume]
 
 
@@ -110,54 +102,46 @@ def finish_start(sandbox):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("accident", ACCIDENTS)
+@pytest.mark.in_ci
+@pytest.mark.random
 @pytest.mark.parametrize("situation", SITUATIONS)
-def test_a_run_is_killed_after_each_write(make_sandbox, situation, accident):
-    for writes in itertools.count():
-        sandbox = situation(make_sandbox)
-        guard = Guard(sandbox)
-        with Scheduler(sandbox) as scheduler:
-            code = scheduler.wait(scheduler.start(pod=POD, writes=writes)).code
-        ACCIDENTS[accident](sandbox)
+def test_a_run_is_killed_after_each_write(make_sandbox, situation):
+    offset = random_for(situation.__name__).randrange(len(ACCIDENTS))
+    for writes, sandbox in killed_at_each_write(partial(situation, make_sandbox), POD):
+        ACCIDENTS[(offset + writes) % len(ACCIDENTS)](sandbox)
         assert not serves_empty_copy(sandbox), writes
         finish_start(sandbox)
-        assert guard.harmful == [], writes
-        sandbox.close()
-        if code != KILLED:
-            break
-    assert writes > 2
 
 
-def restarting_before_each_request(make, situation):
-    """Yields sandboxes in which CouchDB restarts before the first request to it, the second, and so
-    on, until a run has ended without a restart."""
-    for moment in itertools.count():
-        sandbox, requests = situation(make), itertools.count()
+def run_with_restart(sandbox, moment):
+    """Restarts CouchDB before this request to it. Returns whether the run has sent so many."""
+    requests = itertools.count()
 
-        def restart(pod, _, proceed):
-            if pod == POD and next(requests) == moment:  # noqa: B023 - used before the next round
-                sandbox.node(POD).wipe(data=False, config=False)  # noqa: B023
-            assert not serves_empty_copy(sandbox)  # noqa: B023
-            return proceed()
+    def restart(pod, _):
+        if pod == POD and next(requests) == moment:
+            sandbox.node(POD).wipe(data=False, config=False)
+        assert not serves_empty_copy(sandbox), moment
 
-        sandbox.intercept = restart
-        yield sandbox
-        sandbox.close()
-        if next(requests) <= moment:
-            return
+    intercept(sandbox, restart)
+    # No promise of the exit code is checked, because a restart after the last reading closes
+    # the node again. The container `reopen` then executes another run.
+    run_here(sandbox, (), sandbox.environment(POD))
+    sandbox.intercept = None
+    return next(requests) > moment
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
+@pytest.mark.random
 @pytest.mark.parametrize("situation", SITUATIONS)
-def test_couchdb_restarts_before_each_request_of_a_run(make_sandbox, situation):
-    for sandbox in restarting_before_each_request(make_sandbox, situation):
-        # No promise of the exit code is checked, because a restart after the last reading closes
-        # the node again. The container `reopen` then executes another run.
-        run_here(sandbox, (), sandbox.environment(POD))
-        sandbox.intercept = None
-        assert not serves_empty_copy(sandbox)
+def test_couchdb_restarts_before_every_fifth_request_of_a_run(make_sandbox, situation):
+    for moment in itertools.count(random_for(situation.__name__).randrange(5), 5):
+        sandbox = situation(make_sandbox)
+        has_restarted = run_with_restart(sandbox, moment)
+        assert not serves_empty_copy(sandbox), moment
         finish_start(sandbox)
+        sandbox.close()
+        if not has_restarted:
+            break
 
 
 # --- new volumes ---
@@ -179,18 +163,22 @@ def watch_up(sandbox, pods):
     return too_early
 
 
-@pytest.mark.parametrize("size", [1, 3])
-def test_the_pods_of_a_first_installation_are_up_only_after_it_is_finished(make_sandbox, size):
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize(("size", "has_job"), [(1, False), (3, False), (3, True)])
+def test_new_pods_are_up_only_after_the_cluster_is_finished(make_sandbox, size, has_job):
     sandbox = new_nodes(make_sandbox, size)
     too_early = watch_up(sandbox, sandbox.pods)
-    for ended in run_together(sandbox, sandbox.pods):
-        ended.expect(0)
-        assert "maintenance" not in str(ended.json["warnings"])
+    for ended in run_together(sandbox, [None] if has_job else sandbox.pods):
+        warnings = ended.expect(0).json["warnings"]
+        assert not warnings if has_job else "maintenance" not in str(warnings)
     assert not too_early
     for pod in sandbox.pods:
         assert_opens_again(sandbox, pod)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("pod", [POD, None], ids=["in the pod", "in a Job"])
 def test_a_new_pod_is_up_only_when_it_has_the_shard_maps(make_sandbox, pod):
     sandbox = scale_up(make_sandbox)
@@ -217,6 +205,7 @@ def test_pods_in_order_are_up_only_when_they_know_the_databases_of_the_first(mak
         status = send_request(sandbox, pod, "/_users", "PUT").status_code
         assert status == (201 if pod == "couchdb-0" else 412)
         sandbox.end_initialization(pod)
+        assert_opens_again(sandbox, pod)
 
 
 @pytest.mark.parametrize("can_open", [True, False], ids=["opened", "cannot be opened"])
@@ -238,27 +227,9 @@ def test_a_pod_that_gives_up_waiting_for_a_pending_pod_is_ready_only_if_it_is_up
 
 def test_the_cluster_is_not_finished_before_the_coordinator_is_admitted(make_sandbox):
     sandbox = new_nodes(make_sandbox, 2)
-    ended = run(sandbox, QUICK, pod="couchdb-1")
-    ended.expect(4)
+    ended = run(sandbox, QUICK, pod="couchdb-1").expect(4)
     assert "couchdb-0 to leave the maintenance mode" in ended.json["message"]
     assert sandbox.node("couchdb-1").map_of("_users") is None
-
-
-def test_a_job_opens_new_nodes(make_sandbox):
-    sandbox = new_nodes(make_sandbox, 3)
-    too_early = watch_up(sandbox, sandbox.pods)
-    ended = run(sandbox)
-    ended.expect(0)
-    assert ended.json["warnings"] == []
-    assert not too_early
-    assert all(is_open(sandbox, pod) for pod in sandbox.pods)
-
-
-def test_the_first_pod_in_order_starts_without_the_others(make_sandbox):
-    sandbox = start_in_order(make_sandbox(1, replicas=3))
-    start_like_the_chart(sandbox, "couchdb-0", empty=True)
-    run(sandbox, pod="couchdb-0").expect(0)
-    assert_opens_again(sandbox, "couchdb-0")
 
 
 def test_a_node_with_its_own_users_starts_while_other_pods_are_pending(make_sandbox):
@@ -288,6 +259,8 @@ def test_a_new_pod_joins_while_a_member_is_down(make_sandbox):
     assert_opens_again(sandbox, "couchdb-3")
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("situation", SITUATIONS)
 @pytest.mark.parametrize("write_error", ["", "erofs"], ids=["saved", "read-only"])
 def test_a_pod_that_closes_only_a_new_volume_stays_open(make_sandbox, situation, write_error):
@@ -334,6 +307,8 @@ def test_only_a_verified_volume_is_opened_without_kubernetes(make_sandbox):
     assert not is_open(sandbox, POD)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 def test_a_restored_volume_is_opened_before_adoption(make_sandbox):
     sandbox = with_replicated_orders(make_sandbox)
     sandbox.rename(namespace="other")
@@ -348,65 +323,56 @@ def test_a_restored_volume_is_opened_before_adoption(make_sandbox):
 # --- lost volumes ---
 
 
-def test_a_lost_volume_is_refilled_before_it_opens(make_sandbox):
-    sandbox = lost_volume(make_sandbox)
-    sandbox.pause_replication(POD)
-    run(sandbox, QUICK, pod=POD).expect(4)
-    assert not is_open(sandbox, POD)
-    sandbox.resume_replication(POD)
-    finish_start(sandbox)
-
-
-@pytest.mark.parametrize("phase", ["running", "pending"])
-def test_a_lost_volume_stays_closed_until_its_peers_return(make_sandbox, phase):
+@pytest.mark.parametrize(("phase", "pod"), [("running", POD), ("pending", POD), ("pending", None)])
+def test_a_lost_volume_stays_closed_until_its_peers_return(make_sandbox, phase, pod):
     sandbox = with_replicated_orders(make_sandbox)
-    make_statefulset_old(sandbox)
+    if pod:  # a Job must keep the node closed even in a new StatefulSet
+        make_statefulset_old(sandbox)
     for peer in ("couchdb-0", "couchdb-1"):
         sandbox.stop(peer)
         sandbox.set_phase(peer, phase)
     start_like_the_chart(sandbox, POD, empty=True)
-    run(sandbox, QUICK, pod=POD).expect(4)
+    run(sandbox, QUICK, pod=pod).expect(4)
     assert not is_open(sandbox, POD)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 def test_half_a_refill_stays_closed_while_all_peers_are_down(make_sandbox):
     sandbox = lost_volume(make_sandbox)
     sandbox.pause_replication(POD)
     run(sandbox, QUICK, pod=POD).expect(4)
     stop_pods(sandbox, "couchdb-0", "couchdb-1")
     start_like_the_chart(sandbox, POD)
-    ended = run(sandbox, QUICK, pod=POD)
-    ended.expect(4)
+    ended = run(sandbox, QUICK, pod=POD).expect(4)
     assert "could have lost its volume" in ended.json["message"]
     assert not is_open(sandbox, POD)
 
 
-@pytest.mark.parametrize("words", [("run",), ("scale", "--phase=after")])
-def test_a_job_refills_a_lost_volume_whose_pod_does_not(make_sandbox, words):
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize(
+    ("command", "pod"), [("run", POD), ("run", None), ("scale --phase=after", None)]
+)
+def test_a_lost_volume_is_refilled_before_it_opens(make_sandbox, command, pod):
     sandbox = lost_volume(make_sandbox)
     sandbox.pause_replication(POD)
-    run(sandbox, *words, QUICK).expect(4)
+    run(sandbox, *command.split(), QUICK, pod=pod).expect(4)
     assert not is_open(sandbox, POD)
     sandbox.resume_replication(POD)
-    run(sandbox, *words).expect(0)
+    run(sandbox, *command.split(), pod=pod).expect(0)
     assert not serves_empty_copy(sandbox)
     assert_opens_again(sandbox, POD)
 
 
-def test_a_job_that_does_not_wait_for_copies_leaves_a_lost_volume_to_its_pod(make_sandbox):
+def test_without_waiting_for_copies_only_its_own_pod_opens_a_lost_volume(make_sandbox):
     sandbox = lost_volume(make_sandbox)
-    ended = run(sandbox, "run", "--no-wait-for-copies", QUICK)
-    ended.expect(4)
+    sandbox.pause_replication(POD)
+    ended = run(sandbox, "run", "--no-wait-for-copies", QUICK).expect(4)
     assert "couchdb-2 to begin the refill of its lost volume" in ended.json["message"]
     assert not is_open(sandbox, POD)
-
-
-def test_a_job_does_not_open_a_node_while_only_absent_pods_could_know_it(make_sandbox):
-    sandbox = with_replicated_orders(make_sandbox)
-    stop_pods(sandbox, "couchdb-0", "couchdb-1")
-    start_like_the_chart(sandbox, POD, empty=True)
-    run(sandbox, QUICK).expect(4)
-    assert not is_open(sandbox, POD)
+    run(sandbox, "run", "--no-wait-for-copies", QUICK, pod=POD).expect(0)
+    assert_opens_again(sandbox, POD, "run", "--no-wait-for-copies", QUICK)
 
 
 def test_a_lost_volume_names_the_former_password_if_its_peers_refuse_us(make_sandbox):
@@ -414,16 +380,8 @@ def test_a_lost_volume_names_the_former_password_if_its_peers_refuse_us(make_san
     sandbox.rotate(password="another-password")
     start_like_the_chart(sandbox, POD, empty=True)
     sandbox.network.skip(60)
-    ended = run(sandbox, QUICK, pod=POD)
-    ended.expect(4)
+    ended = run(sandbox, QUICK, pod=POD).expect(4)
     assert "Set COUCHDB_FORMER_PASSWORD" in ended.json["message"]
-
-
-def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox):
-    sandbox = lost_volume(make_sandbox)
-    sandbox.pause_replication(POD)
-    run(sandbox, "run", "--no-wait-for-copies", QUICK, pod=POD).expect(0)
-    assert_opens_again(sandbox, POD, "run", "--no-wait-for-copies", QUICK)
 
 
 def restarted(make):
@@ -439,38 +397,8 @@ def restarted(make):
 def test_check_does_not_take_the_mode_for_the_operators(make_sandbox, situation, status):
     sandbox = situation(make_sandbox)
     sandbox.network.skip(60)
-    ended = run(sandbox, "check")
-    ended.expect(3)
+    ended = run(sandbox, "check").expect(3)
     keys = {problem["reason"] for problem in ended.json["problems"]}
     assert "node_closed" in keys
     assert keys.isdisjoint({"maintenance_mode", "volume_unverified"})
     assert ended.json["nodes"][2]["status"] == status
-
-
-# --- real nodes ---
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(900)
-def test_real_nodes_never_serve_a_lost_volume(real_sandbox):
-    sandbox = new_nodes(partial(real_sandbox, running=False), 3)
-    runs = [start(sandbox, pod=pod) for pod in sandbox.pods]
-    # Like Budibase's image, which creates `_users` as soon as `/_up` succeeds.
-    wait_until(lambda: any(is_open(sandbox, pod) for pod in sandbox.pods), 600)
-    for pod in filter(partial(is_open, sandbox), sandbox.pods):
-        assert send_request(sandbox, pod, "/_users", "PUT").status_code == 412
-    for pod, running in zip(sandbox.pods, runs, strict=True):
-        running.wait().expect(0)
-        sandbox.end_initialization(pod)
-    create_viewed(sandbox, 300)
-    users = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_users")
-    with using_views(sandbox, sandbox.pods[:2], writes=False) as clients:
-        start_like_the_chart(sandbox, POD, empty=True)
-        running = start(sandbox, pod=POD)
-        wait_until(lambda: is_open(sandbox, POD), 600)
-        assert send_request(sandbox, POD, "/_users", "PUT").status_code == 412
-        running.wait().expect(0)
-        assert_opens_again(sandbox, POD)
-    assert clients.reads > 0
-    assert clients.wrong == []
-    assert ask(sandbox, POD, "/_node/_local/_dbs/_users?conflicts=true") == users

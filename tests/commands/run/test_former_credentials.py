@@ -31,6 +31,7 @@ def refused_logins(ended):
     return sum(request.status in (401, 403) for request in ended.requests)
 
 
+@pytest.mark.in_ci
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
@@ -39,17 +40,14 @@ def refused_logins(ended):
         pytest.param({"user": "root", "password": NEW}, id="a new user and password"),
     ],
 )
-def test_a_rollout_with_the_former_credentials(make_sandbox, changes):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_rollout_with_the_former_credentials(sandbox, changes):
     hashes = {**sandbox.node("couchdb-0").config.admins}
     former = begin_rollout(sandbox, 2, **changes)
     own = {"COUCHDB_USER": sandbox.deployment.user, "COUCHDB_PASSWORD": NEW, **former}
-    behind = run(sandbox, "--timeout=3s", pod=POD, **own)
-    behind.expect(4, "complete shard copies")
+    run(sandbox, "--timeout=3s", pod=POD, **own).expect(4, "complete shard copies")
 
     sandbox.resume_replication(POD)
-    started = run(sandbox, pod=POD, **own)
-    started.expect(0)
+    started = run(sandbox, pod=POD, **own).expect(0)
     assert started.json["not_checked"] == []
     assert refused_logins(started) == 0
     job = run(sandbox, "--sync-settings-from=couchdb-0", **own)
@@ -66,13 +64,11 @@ def test_a_rollout_with_the_former_credentials(make_sandbox, changes):
     assert run(sandbox, "check", **own).code == 0
 
 
-def test_the_former_credentials_alone_are_enough(make_sandbox):
+def test_the_former_credentials_alone_are_enough(sandbox):
     """The present credentials come from CouchDB's container."""
-    sandbox = form_cluster(make_sandbox(3))
     former = begin_rollout(sandbox, 2, password=NEW)
     sandbox.resume_replication(POD)
-    started = run(sandbox, pod=POD, **former)
-    started.expect(0)
+    started = run(sandbox, pod=POD, **former).expect(0)
     assert started.json["not_checked"] == [], started.last_line
 
 
@@ -82,8 +78,7 @@ def test_the_advised_former_password_lets_the_pod_start_on_any_release(any_sandb
     sandbox = form_cluster(any_sandbox(3))
     (old,) = begin_rollout(sandbox, 2, password=NEW).values()
     for _ in range(6):  # Kubernetes repeats the container
-        refused = run(sandbox, "--timeout=2s", pod=POD)
-        refused.expect(5, "set COUCHDB_FORMER_PASSWORD")
+        run(sandbox, "--timeout=2s", pod=POD).expect(5, "set COUCHDB_FORMER_PASSWORD")
     if not sandbox.is_real:
         sandbox.resume_replication(POD)
     (tmp_path / "former").write_text(old)
@@ -96,11 +91,9 @@ def test_the_advised_former_password_lets_the_pod_start_on_any_release(any_sandb
 
 
 @pytest.mark.parametrize(("copies", "option"), [(2, ["--no-wait-for-copies"]), (3, [])])
-def test_without_the_former_credentials(make_sandbox, copies, option):
-    sandbox = form_cluster(make_sandbox(3))
+def test_without_the_former_credentials(sandbox, copies, option):
     begin_rollout(sandbox, copies, password=NEW)
-    ended = run(sandbox, *option, pod=POD)
-    ended.expect(0)
+    ended = run(sandbox, *option, pod=POD).expect(0)
     assert refused_logins(ended) == 0
     assert "could lack documents of nodes that refuse the credentials" in str(
         ended.json["warnings"]
@@ -115,9 +108,8 @@ def test_two_wrong_passwords_lock_no_account(make_sandbox):
     assert has_equal_copies(sandbox, "orders")
 
 
-def test_a_former_password_does_not_use_up_the_tries(make_sandbox):
+def test_a_former_password_does_not_use_up_the_tries(sandbox):
     """At its first start, a node refuses all logins for a moment."""
-    sandbox = form_cluster(make_sandbox(3))
     accepts_at = sandbox.network.now() + 2.0
     refused = Response(401, {"error": "unauthorized", "reason": "Name or password is incorrect."})
 
@@ -126,6 +118,5 @@ def test_a_former_password_does_not_use_up_the_tries(make_sandbox):
         return refused if is_early and "authorization" in request.headers else None
 
     intercept(sandbox, refuse_at_first)
-    ended = run(sandbox, pod=POD, COUCHDB_FORMER_PASSWORD="of-last-year")
-    ended.expect(0)
+    ended = run(sandbox, pod=POD, COUCHDB_FORMER_PASSWORD="of-last-year").expect(0)
     assert refused_logins(ended) == 3

@@ -104,9 +104,9 @@ def test_an_empty_node_keeps_a_member_that_could_have_the_data(make_sandbox):
     run(sandbox, pod=FIRST).expect(6, reason="members_unknown")
 
 
-def test_a_later_pod_names_an_empty_pod_that_became_ready_alone(newest_or_real):
+def test_a_later_pod_names_an_empty_pod_that_became_ready_alone(make_sandbox):
     """The StatefulSet is new, and only its second volume has data."""
-    sandbox = start_in_order(newest_or_real(2))
+    sandbox = start_in_order(make_sandbox(2))
     finish_alone(sandbox, SECOND)
     stop_pods(sandbox, SECOND)
     run(sandbox, pod=FIRST).expect(0, "have not joined yet: couchdb-1")
@@ -118,13 +118,13 @@ def test_a_later_pod_names_an_empty_pod_that_became_ready_alone(newest_or_real):
     assert send_request(sandbox, FIRST, f"/orders/of-{SECOND}").ok
 
 
-def test_system_databases_of_single_node_are_not_data(newest_or_real):
+def test_system_databases_of_single_node_are_not_data(make_sandbox):
     """CouchDB has created them on the first pod's new volume. The second pod could have data."""
-    first = newest_or_real(1, ini=SINGLE)
+    first = make_sandbox(1, ini=SINGLE)
     wait_until(lambda: send_request(first, FIRST, "/_replicator").ok, clock=first.network)
     first.stop(FIRST)
     volumes = {FIRST: first.volume(FIRST)}
-    sandbox = start_in_order(newest_or_real(1, replicas=2, volumes=volumes))
+    sandbox = start_in_order(make_sandbox(1, replicas=2, volumes=volumes))
     make_statefulset_old(sandbox)
     run(sandbox, "--timeout=4s", pod=FIRST).expect(4, "could have a cluster")
 
@@ -140,10 +140,10 @@ def grown_with_another_cookie(make):
 
 
 @pytest.mark.slow
-def test_a_new_pod_that_has_never_connected_stays_out(newest_or_real):
+def test_a_new_pod_that_has_never_connected_stays_out(make_sandbox):
     """The cookie and the replicas change together. The first run makes the node a member, and
     Kubernetes repeats it."""
-    sandbox = grown_with_another_cookie(newest_or_real)
+    sandbox = grown_with_another_cookie(make_sandbox)
     for timeout in ("10s", "30s"):  # a member would get the shard maps after 20 s
         ended = run(sandbox, "--no-wait-for-copies", f"--timeout={timeout}", pod=SECOND)
         ended.expect(4, "restart all pods at once")

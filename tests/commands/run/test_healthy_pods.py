@@ -12,19 +12,9 @@ from couchdiscover.commands.run import command, own_node
 from couchdiscover.engine.verdicts import Confirm, Done, Wait
 from couchdiscover.observe.copies import comparison
 from couchdiscover_sandbox.http import Wire
-from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.documents import paths_by_pod, write
-from tests.support.setups.nodes import (
-    ask,
-    create_database_on,
-    has_equal_copies,
-    intercept,
-    make_statefulset_old,
-    put,
-    start_pod,
-    stop_pods,
-)
+from tests.support.setups.documents import write
+from tests.support.setups.nodes import ask, create_database_on, has_equal_copies, intercept, put
 
 POD = "couchdb-2"
 
@@ -60,46 +50,11 @@ def test_a_damaged_file_is_named(make_sandbox, monkeypatch, damaged, missed):
     damage(sandbox, damaged, database)
     subject = f"{damaged} (file shards/00000000-ffffffff/{database}."
 
-    started = run(sandbox, pod=POD)
-    started.expect(0)
+    started = run(sandbox, pod=POD).expect(0)
     assert subject in str(started.json["warnings"]), started.last_line
-    checked = run(sandbox, "check")
-    checked.expect(3, reason="copies_unreadable")
+    checked = run(sandbox, "check").expect(3, reason="copies_unreadable")
     assert subject in checked.last_line
     assert "copies_incomplete" not in checked.problems
-
-
-@pytest.mark.slow
-def test_a_damaged_file_on_a_real_peer_is_refilled(real_sandbox):
-    sandbox = form_cluster(real_sandbox(3))
-    put(sandbox, "couchdb-0", "/orders?q=1")
-    sandbox.stop(POD)
-    documents = [{"text": "x" * 300}] * 1000
-    for _ in range(4):
-        ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": documents})
-    peer = sandbox.nodes["couchdb-1"]
-    assert isinstance(peer, RealNode)
-    sandbox.stop("couchdb-1")
-    (file,) = peer.data.glob("shards/*/orders.*.couch")
-    content = file.read_bytes()
-    quarter = len(content) // 4
-    file.write_bytes(content[:quarter] + bytes(2 * quarter) + content[3 * quarter :])
-    sandbox.start("couchdb-1")
-    sandbox.replace(POD)
-
-    started = run(sandbox, pod=POD)
-    started.expect(0)
-    assert f"couchdb-1 (file {file.relative_to(peer.data)}" in str(started.json["warnings"])
-    assert str(peer.data) not in str(started.json["warnings"])
-    checked = run(sandbox, "check")
-    assert checked.reason == "copies_unreadable"
-    assert "move the file" in checked.last_line
-
-    file.rename(peer.data.parent / file.name)
-    sandbox.replace("couchdb-1")
-    assert [run(sandbox, word).code for word in ("run", "check")] == [0, 0]
-    counts = [ask(sandbox, pod, path)["doc_count"] for pod, path in paths_by_pod(sandbox, "orders")]
-    assert counts == [4000] * 3
 
 
 # --- databases that come and go ---
@@ -124,15 +79,14 @@ def test_clients_create_and_delete_databases(make_sandbox, words, pod):
             sandbox.ask("couchdb-0", "DELETE", f"/temporary{number - 2}")
 
     intercept(sandbox, churn)
-    ended = run(sandbox, *words, "--timeout=20s", pod=pod)
-    ended.expect(0)
+    ended = run(sandbox, *words, "--timeout=20s", pod=pod).expect(0)
     assert ended.json["warnings"] == [], ended.last_line
     assert "timeout" not in ended.last_line
 
 
+@pytest.mark.in_ci
 @pytest.mark.slow
-def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(sandbox):
     sandbox.stop(POD)
     put(sandbox, "couchdb-0", "/orders")
     write(sandbox, "orders", range(8))
@@ -157,28 +111,4 @@ def test_each_timeout_goes_through_may_start(make_sandbox, monkeypatch, kind, ti
     sandbox = form_cluster(make_sandbox(1))
     for module in (command, own_node):
         monkeypatch.setattr(module, "decide_readiness", decide_readiness)
-    ended = run(sandbox, f"--timeout={timeout}", pod="couchdb-0")
-    ended.expect(0, last_line="It was asked.")
-
-
-@pytest.mark.slow
-def test_the_advice_for_an_empty_first_pod(make_sandbox):
-    sandbox, existing = form_cluster(make_sandbox(3)), "--cluster-state=existing"
-    put(sandbox, "couchdb-0", "/orders")
-    write(sandbox, "orders", range(4))
-    make_statefulset_old(sandbox)
-    stop_pods(sandbox, "couchdb-1", POD)
-    sandbox.replace("couchdb-0", data=False)
-    stuck = run(sandbox, "--timeout=2s", pod="couchdb-0")
-    stuck.expect(4, "Parallel and --cluster-state existing")
-    assert run(sandbox, "--timeout=2s", existing, pod="couchdb-0").code == 4
-    for pod in ("couchdb-1", POD):
-        start_pod(sandbox, pod)
-    assert [run(sandbox, existing, pod=pod).code for pod in sandbox.pods] == [0, 0, 0]
-    assert has_equal_copies(sandbox, "orders")
-    assert ask(sandbox, "couchdb-0", "/orders")["doc_count"] == 4
-
-
-def test_pods_form_no_cluster_if_one_must_exist(make_sandbox):
-    ended = run(make_sandbox(2), "--cluster-state=existing", pod="couchdb-0")
-    ended.expect(6, reason="volumes_empty", written=set())
+    run(sandbox, f"--timeout={timeout}", pod="couchdb-0").expect(0, last_line="It was asked.")

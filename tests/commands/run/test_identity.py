@@ -33,9 +33,8 @@ def uuids(sandbox):
     ],
 )
 def test_the_majority_gives_the_uuid_unless_an_option_overrides_it(
-    make_sandbox, letters, oldest, words, after
+    sandbox, letters, oldest, words, after
 ):
-    sandbox = form_cluster(make_sandbox(3))
     differ(sandbox, letters)
     pretend_uptime(sandbox, [oldest])
     ended = run(sandbox, *words)
@@ -56,9 +55,9 @@ def test_without_a_majority_the_oldest_node_gives_its_secret(make_sandbox):
     assert {ask(sandbox, pod, SECRET) for pod in sandbox.pods} == {"secret-of-couchdb-2"}
 
 
-def test_a_node_that_joins_gives_its_secret_if_no_member_has_one(newest_or_real):
+def test_a_node_that_joins_gives_its_secret_if_no_member_has_one(make_sandbox):
     """Somebody has finished the second node alone, and ``run`` sets a secret on the first."""
-    sandbox = newest_or_real(3, secret=False)
+    sandbox = make_sandbox(3, secret=False)
     finish_setup(sandbox, "couchdb-1")
     send_request(sandbox, "couchdb-1", SECRET, "DELETE")  # as after a restart
     form_cluster(sandbox)

@@ -22,14 +22,12 @@ def assert_whole(sandbox):
     """Asserts that each node is a member and reads all documents, and that no step is left."""
     assert_ready(sandbox)
     assert {ask(sandbox, pod, "/orders")["doc_count"] for pod in sandbox.pods} == {MANY_DOCUMENTS}
-    again = run(sandbox)
-    again.expect(0, steps_except_syncs=[])
+    run(sandbox).expect(0, steps_except_syncs=[])
 
 
 def test_new_nodes_are_joined_and_replicate_documents(real_sandbox):
     sandbox = real_sandbox(3)
-    ended = run(sandbox)
-    ended.expect(0)
+    ended = run(sandbox).expect(0)
     steps = ["add_node couchdb-1", "add_node couchdb-2", "finish_cluster couchdb-0"]
     steps += ["sync_settings couchdb-1", "sync_settings couchdb-2"]
     assert ended.steps_except_syncs == steps
@@ -39,35 +37,22 @@ def test_new_nodes_are_joined_and_replicate_documents(real_sandbox):
     assert run(sandbox, "check").code == 0
 
 
-@pytest.mark.slow  # test_run.py has it on simulated nodes for the usual tests
-@pytest.mark.in_ci
-def test_a_new_pod_joins_the_cluster_after_a_scale_up(real_sandbox):
-    sandbox = with_replicated_orders(real_sandbox)
-    sandbox.scale(4)
-    ended = run(sandbox, pod="couchdb-3")
-    ended.expect(0)
-    assert "add_node couchdb-3" in ended.steps, ended.err
-    assert_whole(sandbox)
-
-
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_rolling_restart_only_syncs_settings_and_keeps_the_uuid(real_sandbox):
-    """A restarted container has another password hash and UUID."""
+def test_a_cluster_stays_whole_through_a_lost_volume_restarts_and_a_scale_up(real_sandbox):
     sandbox = with_replicated_orders(real_sandbox)
     uuid = ask(sandbox, "couchdb-0", "/")["uuid"]
-    for pod in reversed(sandbox.pods):
+    sandbox.lose_volume("couchdb-1")
+    run(sandbox).expect(0)
+    assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
+    assert_whole(sandbox)
+
+    for pod in reversed(sandbox.pods):  # a restarted container has another password hash and UUID
         sandbox.restart(pod)
-        ended = run(sandbox, pod=pod)
-        ended.expect(0, steps_except_syncs=[f"sync_settings {pod}"])
+        run(sandbox, pod=pod).expect(0, steps_except_syncs=[f"sync_settings {pod}"])
     assert ask(sandbox, "couchdb-0", "/")["uuid"] == uuid
     assert_whole(sandbox)
 
-
-def test_a_lost_volume_is_refilled_before_run_ends(real_sandbox):
-    sandbox = with_replicated_orders(real_sandbox)
-    sandbox.lose_volume("couchdb-1")
-    ended = run(sandbox)
-    ended.expect(0)
-    assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
+    sandbox.scale(4)
+    assert "add_node couchdb-3" in run(sandbox, pod="couchdb-3").expect(0).steps
     assert_whole(sandbox)

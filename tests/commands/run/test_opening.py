@@ -5,25 +5,18 @@ from functools import partial
 import pytest
 
 from couchdiscover.commands.run.creation_lock import LOCK_SECONDS
-from tests.commands.run.test_empty_nodes import new_nodes
+from tests.support.checks.guard import random_for
 from tests.support.running.runs import run
 from tests.support.running.scheduler import Load, Scheduler
+from tests.support.setups.starts import new_nodes
+
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
 
 FAILED_BEFORE = {Load.CALM: [13, 34], Load.BUSY: [12, 14, 16, 23, 30], Load.STALLING: [14, 17]}
-"""Of the first 40 seeds for each load."""
 
 
-@pytest.mark.parametrize(
-    ("load", "seed"),
-    [
-        pytest.param(
-            load, seed, marks=() if seed in FAILED_BEFORE.get(load, ()) else pytest.mark.slow
-        )
-        for load in Load
-        for seed in range(40)
-    ],
-)
-def test_an_image_that_waits_for_up_finds_the_system_databases(make_sandbox, load, seed):
+def start_images_that_wait_for_up(make_sandbox, load, seed):
     sandbox, created = new_nodes(make_sandbox, 3), list[str]()
     sandbox.network.random.seed(seed)
 
@@ -43,6 +36,20 @@ def test_an_image_that_waits_for_up_finds_the_system_databases(make_sandbox, loa
         sandbox.end_initialization(pod)
     assert created == []
     assert run(sandbox, "check").expect(0).problems == {}
+
+
+@pytest.mark.parametrize(
+    ("load", "seed"), [(load, seed) for load, seeds in FAILED_BEFORE.items() for seed in seeds]
+)
+def test_an_image_that_waits_for_up_finds_the_system_databases(make_sandbox, load, seed):
+    start_images_that_wait_for_up(make_sandbox, load, seed)
+
+
+@pytest.mark.random
+@pytest.mark.parametrize("draw", range(15))
+def test_it_finds_them_in_a_random_order_of_requests(make_sandbox, draw):
+    load = [*Load][draw % len(Load)]
+    start_images_that_wait_for_up(make_sandbox, load, random_for("opening", draw).randrange(10**6))
 
 
 @pytest.mark.parametrize("pause", [LOCK_SECONDS / 3, LOCK_SECONDS * 3])

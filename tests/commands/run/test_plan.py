@@ -53,270 +53,196 @@ def in_words(stage):
     return ", ".join(parts).replace("couchdb-", "pod ")
 
 
-@pytest.mark.parametrize(
-    ("seen", "expected"),
-    [
-        # a new cluster
-        pytest.param(
-            observation(node(0), node(1), node(2)),
-            [
-                "add_node on pod 1 from pod 0, add_node on pod 2 from pod 0",
-                "wait for pod 0, pod 1, pod 2",
-                "finish_cluster on pod 0",
-            ],
-            id="three new nodes",
+STAGES = {
+    # a new cluster
+    "three new nodes": (
+        observation(node(0), node(1), node(2)),
+        [
+            "add_node on pod 1 from pod 0, add_node on pod 2 from pod 0",
+            "wait for pod 0, pod 1, pod 2",
+            "finish_cluster on pod 0",
+        ],
+    ),
+    "a pod does not answer": (observation(node(0), node(1)), ["wait for pod 2"]),
+    "a former name is listed": (
+        observation(node(0, FORMER), size=1),
+        ["remove_old_name on pod 0", "finish_cluster on pod 0"],
+    ),
+    "all have joined": (observation(node(0, 1), node(1, 0), size=2), ["finish_cluster on pod 0"]),
+    "one node has the old identity": (
+        observation(node(0, 1), node(1, 0, fingerprints=OLD), size=2),
+        ["finish_cluster on pod 1"],
+    ),
+    "no session secret": (
+        observation(node(0, 1, fingerprints={SECRET: None}), node(1, 0), size=2),
+        ["set_session_secret on pod 0, finish_cluster on pod 0"],
+    ),
+    "clustering is disabled": (
+        observation(node(0, state=DISABLED), node(1), size=2),
+        [
+            "enable_cluster on pod 0",
+            "add_node on pod 1 from pod 0",
+            "wait for pod 0, pod 1",
+            "finish_cluster on pod 0",
+        ],
+    ),
+    "a single node among several counts as enabled": (
+        observation(node(0, 1, state=SINGLE), node(1, 0), size=2),
+        ["finish_cluster on pod 0"],
+    ),
+    "the only node needs no session secret": (
+        observation(node(0, fingerprints={SECRET: None}), size=1),
+        ["finish_cluster on pod 0"],
+    ),
+    "a single node": (observation(node(0, state=SINGLE), size=1), ["enable_single_node on pod 0"]),
+    # which others may have
+    "a pod is departing": (
+        observation(node(0), size=1, departing_pods=("couchdb-7",)),
+        ["finish_cluster on pod 0, wait"],
+    ),
+    "an unknown node is connected": (
+        observation(node(0, connected=names(0, 7)), size=1),
+        ["finish_cluster on pod 0, wait for pod 0"],
+    ),
+    "a young node in an old StatefulSet": (
+        observation(node(0, uptime=9.0), size=1, age=1000000.0),
+        ["finish_cluster on pod 0, wait for pod 0"],
+    ),
+    "former members have had time to connect": (
+        observation(node(0, uptime=60.0), size=1, age=1000000.0),
+        ["finish_cluster on pod 0"],
+    ),
+    "a young node in a new StatefulSet": (
+        observation(node(0, uptime=9.0), size=1),
+        ["finish_cluster on pod 0"],
+    ),
+    # an existing one
+    "a complete cluster": (observation(*cluster(0, 1, 2)), []),
+    "a new node": (
+        observation(*cluster(1, 2), node(0)),
+        ["add_node on pod 0 from pod 1", "wait for pod 0, pod 1, pod 2", "wait for pod 0"],
+    ),
+    "a join conflict": (
+        observation(*cluster(0, 1), node(2), join_conflicts={"couchdb-2": "it has others"}),
+        ["wait for pod 0, pod 1, pod 2", "wait for pod 2"],
+    ),
+    "a Job waits for a silent pod": (observation(*cluster(0, 1)), ["wait for pod 2"]),
+    "a wiped node": (observation(*WIPED), ["wait for pod 2", "wait for pod 2"]),
+    "a wiped node stays unaware": (
+        observation(*WIPED, overdue_members=UNAWARE),
+        [
+            "add_node on pod 2 from pod 0, add_node on pod 2 from pod 1",
+            "wait for pod 2",
+            "wait for pod 2",
+        ],
+    ),
+    "an unaware node with other databases learns of no member": (
+        observation(*WIPED, overdue_members=UNAWARE, join_conflicts={"couchdb-2": "it has others"}),
+        ["wait for pod 2", "wait for pod 2"],
+    ),
+    "a pod introduces only its own node": (
+        observation(*WIPED, overdue_members=UNAWARE, own_pod=1),
+        ["add_node on pod 2 from pod 1", "wait for pod 2"],
+    ),
+    "a member is disconnected": (
+        observation(member(0, 1), member(1, 0, connected=names(1)), size=2),
+        ["wait for pod 1"],
+    ),
+    # one pod's node
+    "the first pod before the others exist": (observation(node(0), own_pod=0, absent=(1, 2)), []),
+    "the first pod while the others are silent": (
+        observation(node(0), own_pod=0),
+        ["wait for pod 1, pod 2"],
+    ),
+    "the second pod": (
+        observation(node(0), node(1), own_pod=1, absent=(2,)),
+        ["add_node on pod 1 from pod 0", "wait for pod 0, pod 1"],
+    ),
+    "the last pod": (
+        observation(node(0, 1), node(1, 0), node(2), own_pod=2),
+        ["add_node on pod 2 from pod 0", "wait for pod 0, pod 1, pod 2", "finish_cluster on pod 0"],
+    ),
+    "the last pod while a member is silent": (
+        observation(node(0, 1, 2), node(2, 0, 1), own_pod=2),
+        ["finish_cluster on pod 0, wait for pod 1"],
+    ),
+    "the second pod without the first": (
+        observation(node(1), own_pod=1, absent=(0, 2)),
+        ["wait for pod 0"],
+    ),
+    "a member while another pod is silent": (observation(*cluster(0, 1), own_pod=1), []),
+    # identity
+    "another secret": (
+        observation(ONE, TWO, member(2, 0, 1, fingerprints=OLD | {SECRET: "t"})),
+        ["sync_settings on pod 2 from pod 0"],
+    ),
+    "another secret during a rollout": (
+        observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), rollout=True),
+        ["wait", "sync_settings on pod 2 from pod 0"],
+    ),
+    "no member has a secret": (
+        observation(*cluster(0, 1, fingerprints={SECRET: None}), size=2),
+        ["set_session_secret on pod 0", "sync_settings on pod 1 from pod 0"],
+    ),
+    "another secret with --no-sync-settings": (
+        observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), sync_settings=False),
+        [],
+    ),
+    "a pod does not wait for the rollout, which waits for it": (
+        observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), own_pod=2, rollout=True),
+        ["sync_settings on pod 2 from pod 0"],
+    ),
+    "a pod leaves the secret of another pod": (
+        observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), own_pod=0),
+        [],
+    ),
+    "a pod gives a secret to a pod that has none": (
+        observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: None}), own_pod=0),
+        ["sync_settings on pod 2 from pod 0"],
+    ),
+    # databases
+    "a missing database": (
+        observation(*cluster(0, 1, unopenable=("orders",)), size=2),
+        ["create_database on pod 0"],
+    ),
+    "an unreadable database": (
+        observation(*cluster(0, 1, unopenable=("orders",), maps=[ORDERS]), size=2),
+        [],
+    ),
+    "a new database would hide files without a shard map": (
+        observation(member(0, unopenable=("orders",), files=[ORDERS.file(RANGE)]), size=1),
+        [],
+    ),
+    "a missing database while a pod is silent": (
+        observation(*cluster(0, 1, unopenable=("orders",)), own_pod=0),
+        ["create_database on pod 0"],
+    ),
+    "a missing database while a member is disconnected": (
+        observation(
+            *cluster(0, 1, 2, unopenable=("orders",), connected=names(0, 1))[:2], own_pod=0
         ),
-        pytest.param(observation(node(0), node(1)), ["wait for pod 2"], id="a pod does not answer"),
-        pytest.param(
-            observation(node(0, FORMER), size=1),
-            ["remove_old_name on pod 0", "finish_cluster on pod 0"],
-            id="a former name is listed",
+        [],
+    ),
+    "a single copy": (observation(*cluster(0, 1, **LONE), size=2), ["add_copies on pod 0"]),
+    "a single copy with a placement": (
+        observation(*cluster(0, 1, **LONE, config=Config({SECRET: "s"}, placement="a:1")), size=2),
+        [],
+    ),
+    "lost copies": (
+        observation(*cluster(0, 1), size=2, copies=LOST),
+        ["sync_shards on pod 0", "wait for pod 1"],
+    ),
+    "lost copies after a push": (
+        observation(
+            *cluster(0, 1), size=2, copies=LOST, stalls_at_request=0, pushes_requested={"orders"}
         ),
-        pytest.param(
-            observation(node(0, 1), node(1, 0), size=2),
-            ["finish_cluster on pod 0"],
-            id="all have joined",
-        ),
-        pytest.param(
-            observation(node(0, 1), node(1, 0, fingerprints=OLD), size=2),
-            ["finish_cluster on pod 1"],
-            id="one node has the old identity",
-        ),
-        pytest.param(
-            observation(node(0, 1, fingerprints={SECRET: None}), node(1, 0), size=2),
-            ["set_session_secret on pod 0, finish_cluster on pod 0"],
-            id="no session secret",
-        ),
-        pytest.param(
-            observation(node(0, state=DISABLED), node(1), size=2),
-            [
-                "enable_cluster on pod 0",
-                "add_node on pod 1 from pod 0",
-                "wait for pod 0, pod 1",
-                "finish_cluster on pod 0",
-            ],
-            id="clustering is disabled",
-        ),
-        pytest.param(
-            observation(node(0, 1, state=SINGLE), node(1, 0), size=2),
-            ["finish_cluster on pod 0"],
-            id="a single node among several counts as enabled",
-        ),
-        pytest.param(
-            observation(node(0, fingerprints={SECRET: None}), size=1),
-            ["finish_cluster on pod 0"],
-            id="the only node needs no session secret",
-        ),
-        pytest.param(
-            observation(node(0, state=SINGLE), size=1),
-            ["enable_single_node on pod 0"],
-            id="a single node",
-        ),
-        # which others may have
-        pytest.param(
-            observation(node(0), size=1, departing_pods=("couchdb-7",)),
-            ["finish_cluster on pod 0, wait"],
-            id="a pod is departing",
-        ),
-        pytest.param(
-            observation(node(0, connected=names(0, 7)), size=1),
-            ["finish_cluster on pod 0, wait for pod 0"],
-            id="an unknown node is connected",
-        ),
-        pytest.param(
-            observation(node(0, uptime=9.0), size=1, age=1e6),
-            ["finish_cluster on pod 0, wait for pod 0"],
-            id="a young node in an old StatefulSet",
-        ),
-        pytest.param(
-            observation(node(0, uptime=60.0), size=1, age=1e6),
-            ["finish_cluster on pod 0"],
-            id="former members have had time to connect",
-        ),
-        pytest.param(
-            observation(node(0, uptime=9.0), size=1),
-            ["finish_cluster on pod 0"],
-            id="a young node in a new StatefulSet",
-        ),
-        # an existing one
-        pytest.param(observation(*cluster(0, 1, 2)), [], id="a complete cluster"),
-        pytest.param(
-            observation(*cluster(1, 2), node(0)),
-            ["add_node on pod 0 from pod 1", "wait for pod 0, pod 1, pod 2", "wait for pod 0"],
-            id="a new node",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1), node(2), join_conflicts={"couchdb-2": "it has others"}),
-            ["wait for pod 0, pod 1, pod 2", "wait for pod 2"],
-            id="a join conflict",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1)), ["wait for pod 2"], id="a Job waits for a silent pod"
-        ),
-        pytest.param(observation(*WIPED), ["wait for pod 2", "wait for pod 2"], id="a wiped node"),
-        pytest.param(
-            observation(*WIPED, overdue_members=UNAWARE),
-            [
-                "add_node on pod 2 from pod 0, add_node on pod 2 from pod 1",
-                "wait for pod 2",
-                "wait for pod 2",
-            ],
-            id="a wiped node stays unaware",
-        ),
-        pytest.param(
-            observation(
-                *WIPED, overdue_members=UNAWARE, join_conflicts={"couchdb-2": "it has others"}
-            ),
-            ["wait for pod 2", "wait for pod 2"],
-            id="an unaware node with other databases learns of no member",
-        ),
-        pytest.param(
-            observation(*WIPED, overdue_members=UNAWARE, own_pod=1),
-            ["add_node on pod 2 from pod 1", "wait for pod 2"],
-            id="a pod introduces only its own node",
-        ),
-        pytest.param(
-            observation(member(0, 1), member(1, 0, connected=names(1)), size=2),
-            ["wait for pod 1"],
-            id="a member is disconnected",
-        ),
-        # one pod's node
-        pytest.param(
-            observation(node(0), own_pod=0, absent=(1, 2)),
-            [],
-            id="the first pod before the others exist",
-        ),
-        pytest.param(
-            observation(node(0), own_pod=0),
-            ["wait for pod 1, pod 2"],
-            id="the first pod while the others are silent",
-        ),
-        pytest.param(
-            observation(node(0), node(1), own_pod=1, absent=(2,)),
-            ["add_node on pod 1 from pod 0", "wait for pod 0, pod 1"],
-            id="the second pod",
-        ),
-        pytest.param(
-            observation(node(0, 1), node(1, 0), node(2), own_pod=2),
-            [
-                "add_node on pod 2 from pod 0",
-                "wait for pod 0, pod 1, pod 2",
-                "finish_cluster on pod 0",
-            ],
-            id="the last pod",
-        ),
-        pytest.param(
-            observation(node(0, 1, 2), node(2, 0, 1), own_pod=2),
-            ["finish_cluster on pod 0, wait for pod 1"],
-            id="the last pod while a member is silent",
-        ),
-        pytest.param(
-            observation(node(1), own_pod=1, absent=(0, 2)),
-            ["wait for pod 0"],
-            id="the second pod without the first",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1), own_pod=1), [], id="a member while another pod is silent"
-        ),
-        # identity
-        pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, fingerprints=OLD | {SECRET: "t"})),
-            ["sync_settings on pod 2 from pod 0"],
-            id="another secret",
-        ),
-        pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), rollout=True),
-            ["wait", "sync_settings on pod 2 from pod 0"],
-            id="another secret during a rollout",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1, fingerprints={SECRET: None}), size=2),
-            ["set_session_secret on pod 0", "sync_settings on pod 1 from pod 0"],
-            id="no member has a secret",
-        ),
-        pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), sync_settings=False),
-            [],
-            id="another secret with --no-sync-settings",
-        ),
-        pytest.param(
-            observation(
-                ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), own_pod=2, rollout=True
-            ),
-            ["sync_settings on pod 2 from pod 0"],
-            id="a pod does not wait for the rollout, which waits for it",
-        ),
-        pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), own_pod=0),
-            [],
-            id="a pod leaves the secret of another pod",
-        ),
-        pytest.param(
-            observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: None}), own_pod=0),
-            ["sync_settings on pod 2 from pod 0"],
-            id="a pod gives a secret to a pod that has none",
-        ),
-        # databases
-        pytest.param(
-            observation(*cluster(0, 1, unopenable=("orders",)), size=2),
-            ["create_database on pod 0"],
-            id="a missing database",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1, unopenable=("orders",), maps=[ORDERS]), size=2),
-            [],
-            id="an unreadable database",
-        ),
-        pytest.param(
-            observation(member(0, unopenable=("orders",), files=[ORDERS.file(RANGE)]), size=1),
-            [],
-            id="a new database would hide files without a shard map",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1, unopenable=("orders",)), own_pod=0),
-            ["create_database on pod 0"],
-            id="a missing database while a pod is silent",
-        ),
-        pytest.param(
-            observation(
-                *cluster(0, 1, 2, unopenable=("orders",), connected=names(0, 1))[:2], own_pod=0
-            ),
-            [],
-            id="a missing database while a member is disconnected",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1, **LONE), size=2), ["add_copies on pod 0"], id="a single copy"
-        ),
-        pytest.param(
-            observation(
-                *cluster(0, 1, **LONE, config=Config({SECRET: "s"}, placement="a:1")), size=2
-            ),
-            [],
-            id="a single copy with a placement",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1), size=2, copies=LOST),
-            ["sync_shards on pod 0", "wait for pod 1"],
-            id="lost copies",
-        ),
-        pytest.param(
-            observation(
-                *cluster(0, 1),
-                size=2,
-                copies=LOST,
-                stalls_at_request=0,
-                pushes_requested={"orders"},
-            ),
-            ["wait for pod 1"],
-            id="lost copies after a push",
-        ),
-        pytest.param(
-            observation(*cluster(0, 1), size=2, copies=LOST, own_pod=0),
-            [],
-            id="lost copies of another pod",
-        ),
-    ],
-)
+        ["wait for pod 1"],
+    ),
+    "lost copies of another pod": (observation(*cluster(0, 1), size=2, copies=LOST, own_pod=0), []),
+}
+
+
+@pytest.mark.parametrize(("seen", "expected"), STAGES.values(), ids=STAGES)
 def test_each_cluster_state_has_the_expected_remaining_stages(seen, expected):
     assert [in_words(stage) for stage in remaining_stages(seen) if stage] == expected
 
@@ -333,45 +259,38 @@ def marker(at="2026-01-01T00:00:00Z", server_uuid=""):
 PLACED = Config(SAME, placement="a:2")
 
 
-@pytest.mark.parametrize(
-    ("nodes", "size", "pods"),
-    [
-        pytest.param(
-            cluster(0, 1, config=PLACED, zones={}), 2, ["couchdb-0", "couchdb-1"], id="no zones"
-        ),
-        pytest.param(
-            cluster(0, 1, config=PLACED, zones={name(0): "b"}),
-            2,
-            ["couchdb-1"],
-            id="a zone is never replaced",
-        ),
-        pytest.param(cluster(0, 1, config=PLACED), 2, [], id="the zones were not read"),
-        pytest.param(
-            cluster(0, 1, config=Config(SAME, placement="b:2"), zones={}),
-            2,
-            [],
-            id="the placement names another zone",
-        ),
-        pytest.param(
-            [node(0, 1, config=PLACED, zones={}), node(1, 0, config=PLACED, zones={})],
-            2,
-            ["couchdb-0", "couchdb-1"],
-            id="an unfinished cluster whose pods all answer",
-        ),
-        pytest.param(
-            [node(0, 1, config=PLACED, zones={}), node(1, 0, config=PLACED, zones={})],
-            3,
-            [],
-            id="a silent pod could know a zone",
-        ),
-        pytest.param(
-            cluster(0, 1, config=PLACED, zones={}),
-            3,
-            ["couchdb-0", "couchdb-1"],
-            id="a finished coordinator knows the zones, although a pod is silent",
-        ),
-    ],
-)
+ZONES = {
+    "no zones": (cluster(0, 1, config=PLACED, zones={}), 2, ["couchdb-0", "couchdb-1"]),
+    "a zone is never replaced": (
+        cluster(0, 1, config=PLACED, zones={name(0): "b"}),
+        2,
+        ["couchdb-1"],
+    ),
+    "the zones were not read": (cluster(0, 1, config=PLACED), 2, []),
+    "the placement names another zone": (
+        cluster(0, 1, config=Config(SAME, placement="b:2"), zones={}),
+        2,
+        [],
+    ),
+    "an unfinished cluster whose pods all answer": (
+        [node(0, 1, config=PLACED, zones={}), node(1, 0, config=PLACED, zones={})],
+        2,
+        ["couchdb-0", "couchdb-1"],
+    ),
+    "a silent pod could know a zone": (
+        [node(0, 1, config=PLACED, zones={}), node(1, 0, config=PLACED, zones={})],
+        3,
+        [],
+    ),
+    "a finished coordinator knows the zones, although a pod is silent": (
+        cluster(0, 1, config=PLACED, zones={}),
+        3,
+        ["couchdb-0", "couchdb-1"],
+    ),
+}
+
+
+@pytest.mark.parametrize(("nodes", "size", "pods"), ZONES.values(), ids=ZONES)
 def test_which_members_get_a_zone(nodes, size, pods):
     """All pods run in zone a."""
     seen = observation(*nodes, size=size)
@@ -380,56 +299,39 @@ def test_which_members_get_a_zone(nodes, size, pods):
     assert [step.pod for step in steps_of(seen) if isinstance(step, SetZone)] == pods
 
 
+FINISHES = {
+    "new nodes with one configured secret": (node(1, 0), True, False),
+    "generated secrets": (node(1, 0, fingerprints={SECRET: "t"}), False, True),
+    "a new configured secret": (node(1, 0, fingerprints={SECRET: "t"}), True, False),
+    "a new password": (node(1, 0, has_former_credentials=True), False, False),
+    "only _replicator is lost": (node(1, 0, maps=[database("_users", 1)]), False, False),
+    "a volume knows the UUID": (node(1, 0, volume_marker=marker(server_uuid="u")), False, False),
+}
+
+
 @pytest.mark.parametrize(
-    ("second", "secret_intended", "copies_settings"),
-    [
-        pytest.param(node(1, 0), True, False, id="new nodes with one configured secret"),
-        pytest.param(node(1, 0, fingerprints={SECRET: "t"}), False, True, id="generated secrets"),
-        pytest.param(
-            node(1, 0, fingerprints={SECRET: "t"}), True, False, id="a new configured secret"
-        ),
-        pytest.param(node(1, 0, has_former_credentials=True), False, False, id="a new password"),
-        pytest.param(
-            node(1, 0, maps=[database("_users", 1)]), False, False, id="only _replicator is lost"
-        ),
-        pytest.param(
-            node(1, 0, volume_marker=marker(server_uuid="u")),
-            False,
-            False,
-            id="a volume knows the UUID",
-        ),
-    ],
+    ("second", "secret_intended", "copies_settings"), FINISHES.values(), ids=FINISHES
 )
 def test_finishing_undoes_no_change_of_the_settings(second, secret_intended, copies_settings):
     seen = observation(node(0, 1), second, size=2, secret_intended=secret_intended)
     assert FinishCluster("couchdb-0", copies_settings) in steps_of(seen)
 
 
-@pytest.mark.parametrize(
-    ("second", "source", "replaced"),
-    [
-        pytest.param(
-            member(1, 0, 2, fingerprints={SECRET: "t"}), None, (SECRET,), id="its own secret"
-        ),
-        pytest.param(member(1, 0, 2, fingerprints={SECRET: None}), None, (), id="it has no secret"),
-        pytest.param(node(1, 0, 2, fingerprints={SECRET: "t"}), None, (), id="a new member"),
-        pytest.param(
-            member(1, 0, 2, fingerprints={SECRET: "t"}), "couchdb-0", (), id="--sync-settings-from"
-        ),
-        pytest.param(
-            member(1, 0, 2, fingerprints={UUID: "v"}),
-            None,
-            (),
-            id="this run can have made the UUID",
-        ),
-        pytest.param(
-            member(1, 0, 2, fingerprints={UUID: "v"}, volume_marker=marker(server_uuid="u")),
-            None,
-            (UUID,),
-            id="the UUID of a verified member",
-        ),
-    ],
-)
+REPLACED = {
+    "its own secret": (member(1, 0, 2, fingerprints={SECRET: "t"}), None, (SECRET,)),
+    "it has no secret": (member(1, 0, 2, fingerprints={SECRET: None}), None, ()),
+    "a new member": (node(1, 0, 2, fingerprints={SECRET: "t"}), None, ()),
+    "--sync-settings-from": (member(1, 0, 2, fingerprints={SECRET: "t"}), "couchdb-0", ()),
+    "this run can have made the UUID": (member(1, 0, 2, fingerprints={UUID: "v"}), None, ()),
+    "the UUID of a verified member": (
+        member(1, 0, 2, fingerprints={UUID: "v"}, volume_marker=marker(server_uuid="u")),
+        None,
+        (UUID,),
+    ),
+}
+
+
+@pytest.mark.parametrize(("second", "source", "replaced"), REPLACED.values(), ids=REPLACED)
 def test_which_replaced_settings_cause_a_warning(second, source, replaced):
     seen = observation(ONE, second, member(2, 0, 1), sync_settings_from=source)
     steps = [step for step in steps_of(seen) if isinstance(step, SyncSettings)]

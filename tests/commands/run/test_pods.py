@@ -22,8 +22,7 @@ from tests.support.setups.nodes import (
 
 def own(sandbox, pod, *words):
     """A run in the pod, which must be able to start, and may write to no other node; its steps."""
-    ended = run(sandbox, *words, pod=pod)
-    ended.expect(0)
+    ended = run(sandbox, *words, pod=pod).expect(0)
     assert {step.rpartition(" ")[2] for step in ended.steps} <= {pod, "couchdb-0"}
     return ended.step_kinds
 
@@ -35,8 +34,7 @@ def test_pods_that_start_in_order_do_not_wait_for_later_pods(make_sandbox):
         sandbox.delete(pod)
     for pod in sandbox.pods:
         sandbox.start(pod)
-        ended = run(sandbox, "--timeout", "20s", pod=pod)
-        ended.expect(0)
+        ended = run(sandbox, "--timeout", "20s", pod=pod).expect(0)
         assert ended.json["warnings"] == []
     assert_ready(sandbox)
 
@@ -50,9 +48,9 @@ def test_a_hook_that_runs_before_anything_is_published(make_sandbox):
 
 
 @pytest.mark.slow
-def test_pods_that_are_replaced(any_sandbox):
+def test_pods_that_are_replaced(simulated_sandbox):
     """A replaced pod rejoins with the cluster's UUID, whether its volume is kept or new."""
-    sandbox = form_cluster(any_sandbox(3))
+    sandbox = form_cluster(simulated_sandbox(3))
     uuid = ask(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/uuid")
     for pod in sandbox.pods:
         sandbox.restart(pod)
@@ -91,13 +89,11 @@ def test_a_rolling_restart_of_two_pods_leaves_equal_settings(make_sandbox):
     assert run(sandbox, "check").problems == {}
 
 
-def test_a_member_whose_peers_are_down_starts_quickly_with_a_warning(make_sandbox):
+def test_a_member_whose_peers_are_down_starts_quickly_with_a_warning(sandbox):
     """The peers refuse connections, which shows at once that they are down."""
-    sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-1")
     sandbox.stop("couchdb-2")
-    ended = run(sandbox, pod="couchdb-0")
-    ended.expect(0, written=set())
+    ended = run(sandbox, pod="couchdb-0").expect(0, written=set())
     assert ended.json["warnings"]
     assert ended.json["elapsed_seconds"] < 10
 
@@ -107,10 +103,10 @@ def test_a_fresh_pod_waits_for_every_other(make_sandbox, pod, code):
     """At the timeout, ``--start-alone`` lets only the first pod start. It forms no cluster."""
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-2")
-    ended = run(sandbox, "--timeout", "5s", "--start-alone", pod=pod)
-    ended.expect(code)
+    ended = run(sandbox, "--timeout=5s", pod=pod).expect(4, "couchdb-2 to answer")
+    assert ("--start-alone" in ended.last_line) is (pod == "couchdb-0")
+    ended = run(sandbox, "--timeout=5s", "--start-alone", pod=pod).expect(code, "couchdb-2")
     assert "finish_cluster" not in ended.step_kinds
-    assert any("couchdb-2" in each for each in [ended.json["message"], *ended.json["warnings"]])
 
 
 def test_a_pod_waits_for_its_own_node(make_sandbox):
@@ -118,6 +114,5 @@ def test_a_pod_waits_for_its_own_node(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     sandbox.scale(3)
     sandbox.stop("couchdb-2")
-    ended = run(sandbox, "--timeout", "2s", pod="couchdb-2")
-    ended.expect(4)
+    ended = run(sandbox, "--timeout", "2s", pod="couchdb-2").expect(4)
     assert "couchdb-2" in ended.json["message"]

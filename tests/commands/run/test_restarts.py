@@ -4,18 +4,15 @@ What could go wrong: peers read its outdated copies, a revoked user reads throug
 closed because of its peers or a kill, or we close or open a node that is not ours to close or open.
 """
 
-import itertools
-
 import pytest
 
-from tests.support.checks.guard import Guard
 from tests.support.running.runs import form_cluster, run
-from tests.support.running.scheduler import KILLED, Scheduler, run_together
+from tests.support.running.scheduler import run_together
 from tests.support.setups.documents import ANN_ONLY, of_copies, write
 from tests.support.setups.nodes import intercept, put, start_in_order
 from tests.support.setups.orders import FIRST, POD, SECOND, file_on
 from tests.support.setups.situations import configure
-from tests.support.setups.starts import is_open, start_like_the_chart
+from tests.support.setups.starts import is_open, killed_at_each_write, start_like_the_chart
 
 QUICK = "--timeout=5s"
 MODE = "/_config/couchdb/maintenance_mode"
@@ -89,6 +86,8 @@ def test_all_pods_start_in_order(make_sandbox):
     assert not serves_old_answers(sandbox)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("peers", [[FIRST], [FIRST, SECOND]], ids=["one", "both"])
 @pytest.mark.parametrize("state", ["down", "silent", "closed", "in the user's mode"])
 def test_the_node_opens_with_what_its_running_peers_have(make_sandbox, peers, state):
@@ -184,6 +183,8 @@ def test_the_own_run_closes_the_node_before_its_slow_requests(make_sandbox):
     assert is_open(sandbox, POD)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize(
     "case", ["a Job", "a Ready pod", "--no-wait-for-copies", "the user's nolb"]
 )
@@ -200,26 +201,22 @@ def test_runs_that_do_not_close_a_node(make_sandbox, case):
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("starts_closed", [True, False], ids=["starts closed", "starts open"])
 def test_a_run_is_killed_after_each_write(make_sandbox, starts_closed):
-    for writes in itertools.count():
+    def prepare():
         sandbox = after_an_outage(make_sandbox)
         if starts_closed:
             start_like_the_chart(sandbox, POD)
         else:
             start_open(sandbox)
             sandbox.resume_replication(POD)
-        guard = Guard(sandbox)
-        with Scheduler(sandbox) as scheduler:
-            code = scheduler.wait(scheduler.start(pod=POD, writes=writes)).code
+        return sandbox
+
+    for writes, sandbox in killed_at_each_write(prepare, POD):
         assert not (starts_closed and serves_old_answers(sandbox)), writes
         run(sandbox, pod=POD).expect(0)
         assert is_open(sandbox, POD), writes
         assert not serves_old_answers(sandbox), writes
-        assert guard.harmful == [], writes
         configure(sandbox, [POD], "couchdb/maintenance_mode", "true")
         assert run(sandbox, "check").reason == "maintenance_mode", "a later mode is the user's"
-        sandbox.close()
-        if code != KILLED:
-            break
-    assert writes > 2

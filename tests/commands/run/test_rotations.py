@@ -4,7 +4,6 @@ What could go wrong: the restarted pod copies an old value to a peer, or the rot
 """
 
 import itertools
-from collections.abc import Callable, Iterator
 from functools import partial
 
 import pytest
@@ -15,14 +14,13 @@ from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import form_cluster, run
 from tests.support.running.scheduler import run_together
 from tests.support.setups.nodes import assert_ready
-from tests.support.setups.sandbox import Sandbox
+
+pytestmark = pytest.mark.slow
+
 
 NEW = "c" * 32
 FORMER = {"COUCHDB_FORMER_PASSWORD": PASSWORD}
 ADMIN, BACKUP, SECRET, UUID = "admins/admin", "admins/backup", "chttpd_auth/secret", "couchdb/uuid"
-
-Steps = Iterator[None]
-"""Yields between two steps."""
 
 
 def restart(sandbox, pod):
@@ -88,8 +86,8 @@ def change_configured_uuid(sandbox):
     yield from copy_from_one_node(sandbox, UUID)
 
 
-ROTATIONS: dict[str, tuple[Callable[[Sandbox], Steps], str, str | None]] = {
-    # the steps, and the setting that all nodes have in the end
+ROTATIONS = {
+    # a generator that yields between two steps, and the setting that all nodes have in the end
     "password": (partial(roll_out, password=NEW), ADMIN, NEW),
     "new administrator": (partial(copy_from_one_node, key=BACKUP), BACKUP, NEW),
     "deleted administrator": (delete_administrator, BACKUP, None),
@@ -101,7 +99,6 @@ ROTATIONS: dict[str, tuple[Callable[[Sandbox], Steps], str, str | None]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pod", ["couchdb-0", "couchdb-2"])
 @pytest.mark.parametrize("name", ROTATIONS)
 def test_a_restart_between_any_two_steps(make_sandbox, name, pod):
@@ -120,6 +117,7 @@ def test_a_restart_between_any_two_steps(make_sandbox, name, pod):
             break
 
 
+@pytest.mark.in_ci
 @pytest.mark.parametrize("old_pods", [1, 2])
 @pytest.mark.parametrize("key", [ADMIN, SECRET, UUID])
 def test_pods_return_with_local_d_on_an_old_pvc(make_sandbox, key, old_pods):

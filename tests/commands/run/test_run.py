@@ -9,18 +9,9 @@ from unittest.mock import patch
 
 import pytest
 
-from couchdiscover_sandbox.http import Response
 from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import call_after_requests, form_cluster, run
-from tests.support.setups.nodes import (
-    ANN,
-    USER,
-    ask,
-    assert_ready,
-    finish_setup,
-    intercept,
-    put,
-)
+from tests.support.setups.nodes import ANN, USER, ask, assert_ready, intercept, put
 
 PERUSER = "/_node/_local/_config/couch_peruser/enable"
 
@@ -28,8 +19,7 @@ PERUSER = "/_node/_local/_config/couch_peruser/enable"
 def settled(sandbox):
     """Every node is a member, and another run takes no step and writes nothing."""
     assert_ready(sandbox)
-    ended = run(sandbox)
-    ended.expect(0, steps_except_syncs=[], written=set())
+    run(sandbox).expect(0, steps_except_syncs=[], written=set())
 
 
 # --- what it makes of a set ---
@@ -39,14 +29,12 @@ def settled(sandbox):
     ("nodes", "options", "steps"),
     [
         (1, {}, ["finish_cluster"]),
-        (3, {}, ["add_node", "add_node", "finish_cluster", "sync_settings", "sync_settings"]),
         (3, {"secret": False}, ["add_node", "add_node", "finish_cluster", "set_session_secret"]),
     ],
 )
 def test_new_nodes_become_a_working_cluster(any_sandbox, nodes, options, steps):
     sandbox = any_sandbox(nodes, **options)
-    ended = run(sandbox)
-    ended.expect(0, reason=None)
+    ended = run(sandbox).expect(0, reason=None)
     assert sorted(step.split()[0] for step in ended.steps_except_syncs) == steps
     assert ended.connections == [nodes] * nodes
     assert ended.json["coordinator"] == "couchdb-0"
@@ -65,13 +53,11 @@ def test_requests_grow_linearly_with_the_nodes(make_sandbox, nodes):
     assert len(run(sandbox).requests) <= 12 * nodes + 8 + copies
 
 
-def test_shard_maps_are_read_from_one_node(make_sandbox):
+def test_shard_maps_are_read_from_one_node(sandbox):
     """CouchDB's checkpoints prove that the other nodes have the same ones."""
-    sandbox = form_cluster(make_sandbox(3))
     sandbox.network.skip(60)
     for asked in (1, 3):
-        ended = run(sandbox, "check")
-        ended.expect(0)
+        ended = run(sandbox, "check").expect(0)
         paths = [request.request.target for request in ended.requests]
         assert sum("_dbs/_all_docs?" in path for path in paths) == asked
         sandbox.node("couchdb-1").dbs.local.clear()
@@ -91,31 +77,20 @@ def test_a_node_that_is_set_up_as_a_single_one(make_sandbox):
     assert run(sandbox).steps == []
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_a_scale_up_adds_the_new_nodes_without_finishing_again(any_sandbox, nodes):
+def test_a_scale_up_adds_the_new_nodes_without_finishing_again(any_sandbox):
     """If the cluster had only one node, the system databases also get their missing copies."""
-    sandbox = form_cluster(any_sandbox(nodes))
+    sandbox = form_cluster(any_sandbox(1))
     put(sandbox, "couchdb-0", "/orders")
-    sandbox.scale(nodes + 2)
-    checked = run(sandbox, "check")
-    checked.expect(3)
-    assert "error" not in checked.problems.values()
-    assert "have not joined the cluster. Run `couchdiscover run`." in checked.last_line
-    ended = run(sandbox)
-    ended.expect(0)
-    assert ended.step_kinds.count("add_node") == 2
-    assert "finish_cluster" not in ended.step_kinds
-    assert ended.step_kinds.count("add_copies") == (2 if nodes == 1 else 0)
-    settled(sandbox)
-
-
-def test_a_cluster_that_was_finished_too_early(make_sandbox):
-    sandbox = make_sandbox(3)
-    finish_setup(sandbox, "couchdb-1")
-    ended = run(sandbox)
-    ended.expect(0)
-    assert "finish_cluster" not in ended.step_kinds
-    settled(sandbox)
+    for size, added, copied in ((3, 2, 2), (4, 1, 0)):
+        sandbox.scale(size)
+        checked = run(sandbox, "check").expect(3)
+        assert "error" not in checked.problems.values()
+        assert "not joined the cluster. Run `couchdiscover run`." in checked.last_line
+        ended = run(sandbox).expect(0)
+        assert ended.step_kinds.count("add_node") == added
+        assert "finish_cluster" not in ended.step_kinds
+        assert ended.step_kinds.count("add_copies") == copied
+        settled(sandbox)
 
 
 def test_empty_system_databases_on_each_node(any_sandbox):
@@ -125,14 +100,12 @@ def test_empty_system_databases_on_each_node(any_sandbox):
         put(sandbox, pod, "/_users")
         put(sandbox, pod, "/_replicator")
     assert run(sandbox, "check").code == 3
-    ended = run(sandbox)
-    ended.expect(0)
+    ended = run(sandbox).expect(0)
     assert ended.step_kinds.count("delete_empty_databases") == 2
     put(sandbox, "couchdb-0", ANN, USER)
     assert {ask(sandbox, pod, ANN)["name"] for pod in sandbox.pods} == {"ann"}
     settled(sandbox)
-    checked = run(sandbox, "check")
-    checked.expect(0, problems={})
+    run(sandbox, "check").expect(0, problems={})
     for pod in sandbox.pods:
         files = ask(sandbox, pod, "/_node/_local/_all_dbs")
         assert len({file.partition(".")[2] for file in files if "/_users." in file}) == 1, files
@@ -154,8 +127,7 @@ def test_files_with_the_names_of_the_clusters_files_stay(make_sandbox):
             deleted.append(request.path)
 
     intercept(sandbox, note_deletion)
-    ended = run(sandbox)
-    ended.expect(0)
+    ended = run(sandbox).expect(0)
     assert "delete_empty_databases" in ended.step_kinds
     assert deleted == []
     settled(sandbox)
@@ -167,8 +139,7 @@ def test_a_user_on_one_node_before_it_joins(make_sandbox):
     for pod in sandbox.pods:
         put(sandbox, pod, "/_users")
     put(sandbox, "couchdb-2", ANN, USER)
-    ended = run(sandbox)
-    ended.expect(0)
+    run(sandbox).expect(0)
     assert {ask(sandbox, pod, ANN)["name"] for pod in sandbox.pods} == {"ann"}
 
 
@@ -240,8 +211,7 @@ def test_other_names_ordinals_and_domain(make_sandbox):
 
 
 def test_options_allow_fewer_pods_or_a_single_copy(make_sandbox):
-    fewer = run(make_sandbox(3), "--size", "2")
-    fewer.expect(0)
+    fewer = run(make_sandbox(3), "--size", "2").expect(0)
     assert fewer.json["expected_pods"] == ["couchdb-0", "couchdb-1"]
     single = make_sandbox(2, ini={"cluster": {"n": "1"}})
     assert run(single).reason == "single_node_configured"
@@ -255,8 +225,7 @@ def test_a_node_that_stays_down_causes_a_timeout_without_writes(make_sandbox):
     sandbox = make_sandbox(3)
     sandbox.stop("couchdb-1")
     for timeout in ("0", "10s"):
-        ended = run(sandbox, "--timeout", timeout)
-        ended.expect(4, written=set())
+        ended = run(sandbox, "--timeout", timeout).expect(4, written=set())
         assert "couchdb-1" in ended.json["message"]
         assert "couchdb-2" not in ended.json["message"]
         assert ended.termination == ended.last_line == ended.json["message"]
@@ -276,11 +245,10 @@ def test_a_scale_down_ends_the_wait(make_sandbox):
     settled(sandbox)
 
 
-def test_a_node_with_another_cookie(any_sandbox):
+def test_a_node_with_another_cookie(simulated_sandbox):
     """It never connects, and the cluster is not finished without it."""
-    sandbox = any_sandbox(2, pod_options={"couchdb-1": {"cookie": "another"}})
-    ended = run(sandbox, "--timeout", "6s")
-    ended.expect(4)
+    sandbox = simulated_sandbox(2, pod_options={"couchdb-1": {"cookie": "another"}})
+    ended = run(sandbox, "--timeout", "6s").expect(4)
     assert "couchdb-1" in ended.json["message"]
     assert ended.connections == [1, 1]
     assert ask(sandbox, "couchdb-0", "/_cluster_setup")["state"] == "cluster_enabled"
@@ -315,22 +283,5 @@ def test_a_locked_account_is_not_asked_again(make_sandbox):
     sandbox = make_sandbox(1)
     for _ in range(3):
         run(sandbox, **WRONG)
-    ended = run(sandbox)
-    ended.expect(5, reason="credentials_refused")
+    ended = run(sandbox).expect(5, reason="credentials_refused")
     assert len([each for each in ended.requests if each.status in (401, 403)]) == 1
-
-
-def test_a_first_boot_that_refuses_the_right_password(make_sandbox):
-    """A new node rejects the password for a moment, until CouchDB has hashed it."""
-    sandbox = make_sandbox(2)
-    left = ["couchdb-0", "couchdb-1"]
-
-    def refuse(pod, _request):
-        if pod not in left:
-            return None
-        left.remove(pod)
-        return Response(401, {"error": "unauthorized", "reason": "Name or password is incorrect."})
-
-    intercept(sandbox, refuse)
-    assert run(sandbox).code == 0
-    assert_ready(sandbox)

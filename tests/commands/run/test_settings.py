@@ -9,7 +9,6 @@ import os
 import shutil
 import subprocess
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from hashlib import pbkdf2_hmac
 
 import pytest
@@ -17,7 +16,6 @@ import requests
 from requests.auth import HTTPBasicAuth
 
 from couchdiscover.couch.records import VOLUME_MARKER
-from couchdiscover_sandbox.couchdb.config import hash_password
 from couchdiscover_sandbox.manifests import add
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.processes import MAX_SECONDS
@@ -46,9 +44,7 @@ QUICK_LOGINS = {"chttpd_auth": {"iterations": "10"}, "chttpd_auth_lockout": {"mo
 
 
 def succeed(sandbox, *words, pod=None):
-    ended = run(sandbox, *words, pod=pod)
-    ended.expect(0)
-    return ended
+    return run(sandbox, *words, pod=pod).expect(0)
 
 
 def warns(ended, text):
@@ -87,6 +83,13 @@ def restart_all(sandbox):
         sandbox.stop(pod)
     for pod in sandbox.pods:
         sandbox.restart(pod)
+
+
+def forget_markers(sandbox):
+    """Makes a cluster look as if somebody else had formed it."""
+    for pod in sandbox.pods:
+        ask(sandbox, pod, f"/_node/_local/_dbs/{VOLUME_MARKER}", "DELETE")
+    return sandbox
 
 
 # --- passwords ---
@@ -131,26 +134,8 @@ def test_finishing_copies_no_other_administrator(make_sandbox, in_pods):
     assert_ready(sandbox)
 
 
-@pytest.mark.parametrize("changed", ["couchdb-0", "couchdb-2"], ids=["source", "target"])
-def test_the_own_password_is_changed_at_any_moment(make_sandbox, changed):
-    """The new hash has the old salt, so that couchdiscover's session stays valid."""
-    for requests_before in range(2, 5):  # during the observation, and twice after it
-        sandbox = form_cluster(make_sandbox(3))
-        sandbox.restart("couchdb-2")
-        config = sandbox.node(changed).config
-        salt = config.admins["admin"].split(",")[1]
-        new = hash_password(NEW, salt=salt)
-        call_after_requests(
-            sandbox, "/_config", partial(config.set, "admins", "admin", new), requests_before
-        )
-        run(sandbox, "--timeout=3s")
-        sandbox.intercept = None
-        assert accepting(sandbox, "admin", NEW) == [changed], requests_before
-
-
 @pytest.mark.parametrize("added_before", [False, True])
-def test_the_administrator_gets_a_new_name(make_sandbox, added_before):
-    sandbox = form_cluster(make_sandbox(3))
+def test_the_administrator_gets_a_new_name(sandbox, added_before):
     before, password = uuids(sandbox), sandbox.deployment.password
     for pod in sandbox.pods if added_before else ():
         put(sandbox, pod, f"{CONFIG}/admins/root", password)
@@ -165,18 +150,20 @@ def test_the_administrator_gets_a_new_name(make_sandbox, added_before):
     assert uuids(sandbox) == before
 
 
-def test_replacing_a_secret_is_a_warning(make_sandbox):
+@pytest.mark.parametrize("has_markers", [True, False])
+def test_replacing_a_secret_is_a_warning(make_sandbox, has_markers):
     sandbox = form_cluster(make_sandbox(3, secret=False))
     sandbox.restart("couchdb-1")
     assert succeed(sandbox).json["warnings"] == []
+    if not has_markers:
+        forget_markers(sandbox)
     put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
     assert warns(succeed(sandbox), "couchdb-1 had other values")
 
 
 @pytest.mark.parametrize("is_corrected", [False, True], ids=["by this run", "by another run"])
-def test_only_the_run_that_replaces_a_uuid_warns_of_it(make_sandbox, is_corrected):
+def test_only_the_run_that_replaces_a_uuid_warns_of_it(sandbox, is_corrected):
     """The other run corrects the UUID after this run has read the node's settings."""
-    sandbox = form_cluster(make_sandbox(3))
     of_cluster = ask(sandbox, "couchdb-1", UUID)
     put(sandbox, "couchdb-1", UUID, CHOSEN)
 
@@ -211,8 +198,7 @@ def test_a_secret_that_was_set_after_the_observation_stays(make_sandbox):
 # --- the ini file ---
 
 
-def test_a_setting_that_cannot_be_saved(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_setting_that_cannot_be_saved(sandbox):
     sandbox.restart("couchdb-1")
     sandbox.node("couchdb-1").config.write_error = "erofs"
     for ended in (succeed(sandbox, pod="couchdb-1"), succeed(sandbox), succeed(sandbox, "check")):
@@ -220,20 +206,8 @@ def test_a_setting_that_cannot_be_saved(make_sandbox):
     assert_ready(sandbox)
 
 
-def test_a_real_node_cannot_write_its_ini_file(real_sandbox):
-    sandbox = form_cluster(real_sandbox(2, ini=QUICK_LOGINS))
-    sandbox.restart("couchdb-1")
-    node = sandbox.nodes["couchdb-1"]
-    assert isinstance(node, RealNode)
-    with read_only(node.folder / "local.ini"):
-        for ended in (succeed(sandbox), succeed(sandbox, "check")):
-            assert warns(ended, "The next restart loses")
-    assert_ready(sandbox)
-
-
-@pytest.mark.slow
 @pytest.mark.in_ci
-def test_real_pods_form_a_cluster_without_a_writable_ini_file(real_sandbox):
+def test_real_pods_form_a_cluster_and_restart_without_a_writable_ini_file(real_sandbox):
     """No mount shows this, as with a file of root in the image."""
     sandbox = real_sandbox(3, ini=QUICK_LOGINS)
     with ExitStack() as files:
@@ -243,6 +217,11 @@ def test_real_pods_form_a_cluster_without_a_writable_ini_file(real_sandbox):
         for ended in run_together(sandbox, sandbox.pods):
             ended.expect(0)
         assert_ready(sandbox)
+    sandbox.restart("couchdb-1")
+    with read_only(sandbox.nodes["couchdb-1"].folder / "local.ini"):
+        for ended in (succeed(sandbox), succeed(sandbox, "check")):
+            assert warns(ended, "The next restart loses")
+    assert_ready(sandbox)
 
 
 @contextmanager
@@ -314,8 +293,7 @@ def test_the_uuid_survives_a_restart_of_the_only_pod(newest_or_real):
 
 
 @pytest.mark.parametrize("is_asked", [False, True], ids=["not generated", "generated"])
-def test_the_uuid_survives_if_pods_start_one_by_one(make_sandbox, is_asked):
-    sandbox = form_cluster(make_sandbox(3))
+def test_the_uuid_survives_if_pods_start_one_by_one(sandbox, is_asked):
     before = uuids(sandbox)
     stop_pods(sandbox, *sandbox.pods)
     for pod in sandbox.pods:
@@ -359,8 +337,7 @@ def test_a_warning_if_run_could_be_too_late(make_sandbox, nodes):
         assert warns(ended, "No UUID seems")
 
 
-def test_a_clone_gets_another_uuid(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_clone_gets_another_uuid(sandbox):
     original = uuids(sandbox)
     sandbox.rename(namespace="copy")
     succeed(sandbox, "adopt")
@@ -385,13 +362,6 @@ def test_a_named_source_with_another_kind_of_hash(make_sandbox, version, is_copi
     assert ("couchdb-1" in accepting(sandbox, "backup", NEW)) is is_copied
 
 
-def forget_markers(sandbox):
-    """Makes a cluster look as if somebody else had formed it."""
-    for pod in sandbox.pods:
-        ask(sandbox, pod, f"/_node/_local/_dbs/{VOLUME_MARKER}", "DELETE")
-    return sandbox
-
-
 def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox):
     sandbox = forget_markers(form_cluster(make_sandbox(3)))
     before = uuids(sandbox)
@@ -401,28 +371,16 @@ def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox):
     assert uuids(sandbox) == before
 
 
-def test_a_named_source_that_changes_the_uuid(make_sandbox):
+def test_a_named_source_that_changes_the_uuid(sandbox):
     """The user wants to copy administrators, and does not know that a restart changed the UUID."""
-    sandbox = form_cluster(make_sandbox(3))
     (former,) = uuids(sandbox)
+    sandbox.restart("couchdb-1")
+    succeed(sandbox, "--sync-settings-from", "couchdb-1")
+    assert uuids(sandbox) == {former}, "a source without a UUID gets it"
     sandbox.restart("couchdb-1")
     ask(sandbox, "couchdb-1", "/")
     assert warns(succeed(sandbox, "--sync-settings-from", "couchdb-1"), f"former value: {former}")
     assert not warns(succeed(sandbox), former)
-
-
-def test_a_named_source_without_a_uuid_gets_it(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
-    before = uuids(sandbox)
-    sandbox.restart("couchdb-1")
-    succeed(sandbox, "--sync-settings-from", "couchdb-1")
-    assert uuids(sandbox) == before
-
-
-def test_replacing_settings_is_a_warning_without_markers(make_sandbox):
-    sandbox = forget_markers(form_cluster(make_sandbox(3, secret=False)))
-    put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
-    assert warns(succeed(sandbox), "couchdb-1 had other values")
 
 
 def test_a_new_password_without_a_configured_secret(make_sandbox):

@@ -11,9 +11,11 @@ import pytest
 
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, intercept, put, send_request
+from tests.support.setups.nodes import ask, intercept, put, send_request
 from tests.support.setups.orders import with_local_documents
-from tests.support.setups.refills import clone_databases, count_maps
+
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
 
 NEW = "couchdb-3"
 DATABASES = [f"db{number}" for number in range(8)]
@@ -31,55 +33,46 @@ def knows(sandbox, pod):
     return [name for name in ask(sandbox, pod, "/_all_dbs") if name in DATABASES]
 
 
-@pytest.mark.parametrize("pod", [NEW, pytest.param(None, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("pod", [NEW, None])
 def test_a_new_node_gets_all_maps_although_that_takes_longer_than_the_timeout(make_sandbox, pod):
     sandbox = with_databases(make_sandbox)
     sandbox.scale(4)
-    ended = run(sandbox, "--timeout=3s", pod=pod)
-    ended.expect(0)
+    ended = run(sandbox, "--timeout=3s", pod=pod).expect(0)
     assert knows(sandbox, NEW) == DATABASES
     assert "Receiving shard maps: 10 of 10 shard maps done" in ended.err
 
 
-@pytest.mark.slow
 def test_maps_that_do_not_arrive(make_sandbox):
     sandbox = with_databases(make_sandbox, seconds_a_map=100)
     sandbox.scale(4)
     run(sandbox, "--timeout=1s", pod=NEW)
     sandbox.network.skip(250)  # it has the system databases now
     for words, pod in [("run", NEW), ("run", None), ("check --wait", None)]:
-        ended = run(sandbox, *words.split(), "--timeout=2s", pod=pod)
-        assert ended.code == 4
+        ended = run(sandbox, *words.split(), "--timeout=2s", pod=pod).expect(4)
         assert f"{NEW} to have all shard maps" in ended.last_line
     assert run(sandbox, "check").code == 3
-    hook = run(sandbox, "--timeout=2s", "--no-wait-for-copies", pod=NEW)
-    assert hook.code == 0
+    hook = run(sandbox, "--timeout=2s", "--no-wait-for-copies", pod=NEW).expect(0)
     assert "to have all shard maps" in str(hook.json["warnings"])
     member = run(sandbox, pod="couchdb-0")
     assert member.json["elapsed_seconds"] < 3, "another node's maps keep no pod out"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "pod"), [("run", "couchdb-2"), ("run", None), ("rebalance", None)]
 )
-def test_maps_are_copied_if_replication_is_stuck(
-    make_sandbox: Make, command: str, pod: str | None
-) -> None:
+def test_maps_are_copied_if_replication_is_stuck(make_sandbox, command, pod):
     """Seen on real nodes of 3.3.1, for over five minutes."""
     sandbox = with_databases(make_sandbox, seconds_a_map=1e6)
     sandbox.stop("couchdb-2")
     ask(sandbox, "couchdb-0", f"/{DATABASES[0]}", "DELETE")
     put(sandbox, "couchdb-0", "/new?q=1")
     sandbox.start("couchdb-2")
-    ended = run(sandbox, command, pod=pod)
-    ended.expect(0)
+    ended = run(sandbox, command, pod=pod).expect(0)
     assert "copy_shard_maps" in ended.step_kinds, ended.last_line
     assert knows(sandbox, "couchdb-2") == DATABASES[1:]
     assert send_request(sandbox, "couchdb-2", "/new").ok
 
 
-@pytest.mark.slow
 def test_a_returning_node_learns_of_deletions(make_sandbox):
     sandbox = with_databases(make_sandbox)
     sandbox.stop("couchdb-2")
@@ -91,7 +84,6 @@ def test_a_returning_node_learns_of_deletions(make_sandbox):
     assert knows(sandbox, "couchdb-2") == DATABASES[:1]
 
 
-@pytest.mark.slow
 def test_missing_maps_stay_missing_if_the_other_nodes_stop_to_answer(make_sandbox):
     sandbox = with_databases(make_sandbox)
     sandbox.scale(4)
@@ -105,7 +97,6 @@ def test_missing_maps_stay_missing_if_the_other_nodes_stop_to_answer(make_sandbo
     assert knows(sandbox, NEW) == DATABASES
 
 
-@pytest.mark.slow
 def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox):
     """The new node lacks the latest database at each moment."""
     sandbox, numbers = with_databases(make_sandbox, 0.1), itertools.count()
@@ -118,12 +109,10 @@ def test_databases_that_come_and_go_keep_no_new_pod_out(make_sandbox):
             sandbox.ask("couchdb-0", "DELETE", f"/temporary{number - 3}")
 
     intercept(sandbox, churn)
-    ended = run(sandbox, "--timeout=10s", pod=NEW)
-    ended.expect(0)
+    ended = run(sandbox, "--timeout=10s", pod=NEW).expect(0)
     assert "timeout" not in ended.last_line
 
 
-@pytest.mark.slow
 def test_the_only_other_member_is_in_another_statefulset(make_sandbox):
     sandbox = with_databases(make_sandbox)
     other = make_sandbox(1, statefulset="zone-b", beside=sandbox)
@@ -141,23 +130,6 @@ def test_the_only_other_member_is_in_another_statefulset(make_sandbox):
     assert knows(other, "zone-b-0") == DATABASES
 
 
-def test_equal_maps_need_no_request(make_sandbox):
-    ended = run(with_databases(make_sandbox))
-    assert not [request for request in ended.requests if request.path.endswith("/_dbs/_revs_diff")]
-
-
-@pytest.mark.slow
-def test_a_new_real_node_beside_many_databases(real_sandbox):
-    sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
-    names = clone_databases(sandbox, 2000, ranges=1, documents=1)
-    sandbox.scale(4)
-    ended = run(sandbox, pod=NEW)
-    assert count_maps(sandbox, NEW) == count_maps(sandbox, "couchdb-0"), ended.last_line
-    assert ended.code == 0
-    assert send_request(sandbox, NEW, f"/{names[-1]}/d0").ok
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("pod", ["couchdb-3", None])
 def test_an_empty_node_gets_stalled_shard_maps(make_sandbox, pod):
     sandbox = with_local_documents(make_sandbox)

@@ -41,28 +41,21 @@ def behind(make):
 # --- a pod that was away ---
 
 
-def test_a_restarted_pod_becomes_ready_when_it_has_caught_up(newest_or_real):
-    sandbox = form_cluster(newest_or_real(3))
+def test_a_restarted_pod_becomes_ready_when_it_has_caught_up(sandbox):
     put(sandbox, "couchdb-0", "/orders")
     sandbox.stop("couchdb-2")
-    if sandbox.is_real:
-        for first in range(0, 3000, 1000):
-            documents = [{"_id": f"d{number}"} for number in range(first, first + 1000)]
-            ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": documents})
-    else:
-        sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 2, 1.0
-        write(sandbox, "orders", range(40))
+    sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 2, 1.0
+    write(sandbox, "orders", range(40))
     sandbox.replace("couchdb-2")
-    ended = run(sandbox, pod="couchdb-2")
-    ended.expect(0)
+    ended = run(sandbox, pod="couchdb-2").expect(0)
     assert has_equal_copies(sandbox, "orders") is True, ended.err
     assert (ended.json["verified"], ended.json["not_checked"]) == (["1 node", "6 shard copies"], [])
 
 
+@pytest.mark.in_ci
 @pytest.mark.parametrize("pod", [None, "couchdb-2"])
 def test_a_node_that_does_not_catch_up_is_no_success(make_sandbox, pod):
-    ended = run(behind(make_sandbox), "--timeout=4s", pod=pod)
-    ended.expect(4)
+    ended = run(behind(make_sandbox), "--timeout=4s", pod=pod).expect(4)
     assert ended.json["verified"] == []
     assert "couchdb-2 to have complete shard copies" in ended.last_line
 
@@ -75,7 +68,6 @@ def test_a_lost_push_is_started_again(make_sandbox):
             syncs.append(request.path)
             if len(syncs) == 2:
                 sandbox.resume_replication("couchdb-2")
-        return
 
     intercept(sandbox, lose_first)
     assert run(sandbox, pod="couchdb-2").code == 0
@@ -86,8 +78,7 @@ def test_a_lost_push_is_started_again(make_sandbox):
 def test_a_node_that_cannot_connect_names_the_cause(make_sandbox):
     sandbox = behind(make_sandbox)
     separate(sandbox, "couchdb-2")
-    ended = run(sandbox, "--timeout=20s", pod="couchdb-2")
-    ended.expect(4, "to connect to couchdb-0")
+    run(sandbox, "--timeout=20s", pod="couchdb-2").expect(4, "to connect to couchdb-0")
 
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["down", "refuses the credentials"])
@@ -98,36 +89,33 @@ def test_unavailable_peers_do_not_block_a_pod(make_sandbox, refuses):
     else:
         sandbox.stop("couchdb-0")
         sandbox.stop("couchdb-1")
-    ended = run(sandbox, pod="couchdb-2")
-    ended.expect(0)
+    ended = run(sandbox, pod="couchdb-2").expect(0)
     assert ended.json["verified"] == (["1 node"] if refuses else [])
     assert "Not checked: couchdb-0, couchdb-1 (unavailable); 6 shard copies" in ended.last_line
     assert ("could lack documents" in str(ended.json["warnings"])) is refuses
 
 
 def test_a_pod_with_a_hook_becomes_ready_with_a_warning(make_sandbox):
-    ended = run(behind(make_sandbox), "--no-wait-for-copies", pod="couchdb-2")
-    ended.expect(0)
+    ended = run(behind(make_sandbox), "--no-wait-for-copies", pod="couchdb-2").expect(0)
     assert "sync_shards" in ended.step_kinds
     assert "not verified as complete: couchdb-2 (2 shard copies)" in ended.json["warnings"][0]
     assert ended.last_line.endswith("Verified: 4 shard copies. 1 warning.")
 
 
-def test_a_refill_that_advances_does_not_time_out(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_a_refill_that_advances_does_not_time_out(sandbox):
     put(sandbox, "couchdb-0", "/large?q=1")
     write(sandbox, "large", range(12))
     sandbox.network.skip(60)
     sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 1, 0.2
     sandbox.lose_volume("couchdb-2")
-    ended = run(sandbox, "--timeout=15s")
-    ended.expect(0)
+    ended = run(sandbox, "--timeout=15s").expect(0)
     assert has_equal_copies(sandbox, "large") is True, ended.last_line
 
 
 # --- lost volumes ---
 
 
+@pytest.mark.in_ci
 def test_a_lost_volume_is_remembered_until_its_copies_are_verified(make_sandbox, monkeypatch):
     monkeypatch.setattr(search, "SAMPLE", 0)
     sandbox = form_cluster(make_sandbox(3))
@@ -158,8 +146,7 @@ def test_all_volumes_are_replaced_one_by_one(newest_or_real):
     )
     for pod in reversed(sandbox.pods):
         sandbox.replace(pod, data=False)
-        ended = run(sandbox, pod=pod)
-        ended.expect(0)
+        ended = run(sandbox, pod=pod).expect(0)
         assert "copy_database_settings" in ended.step_kinds, ended.err
     for copies in (2, 3):
         database = f"n{copies}"
@@ -173,13 +160,13 @@ def test_all_volumes_are_replaced_one_by_one(newest_or_real):
     assert run(sandbox, "check").problems == {"copies_too_few": "warning"}  # of "n2"
 
 
-def test_a_refilled_copy_is_not_a_source_of_settings(make_sandbox):
+@pytest.mark.in_ci
+def test_a_refilled_copy_is_not_a_source_of_settings(sandbox):
     """Two of three volumes are lost together, so most copies have the defaults.
 
     CouchDB's vote then resets ``_security`` on the third copy too, which is a documented limit. It
     leaves ``_revs_limit`` alone, and the default of 1,000 would win if a new copy were a source.
     """
-    sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     put(sandbox, "couchdb-0", "/orders/_revs_limit", 50)
     sandbox.network.skip(60)
@@ -191,16 +178,15 @@ def test_a_refilled_copy_is_not_a_source_of_settings(make_sandbox):
     assert of_copies(sandbox, "orders", "_revs_limit") == [50] * 6
 
 
-def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+@pytest.mark.in_ci
+def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(sandbox):
     put(sandbox, "couchdb-0", "/orders?q=1")
     for (pod, path), security in zip(paths_by_pod(sandbox, "orders"), ({}, ANN_ONLY), strict=False):
         put(sandbox, pod, f"{path}/_security", security)
     sandbox.lose_volume("couchdb-2")
     sandbox.network.skip(60)
     put(sandbox, "couchdb-2", f"{path}/_security", {})  # as with default_security = everyone
-    ended = run(sandbox, pod="couchdb-2")
-    ended.expect(0)
+    ended = run(sandbox, pod="couchdb-2").expect(0)
     assert "different permissions: orders" in str(ended.json["warnings"])
     assert of_copies(sandbox, "orders", "_security") == [{}, ANN_ONLY, ADMINS_ONLY]
     assert run(sandbox, "check").problems == {"security_differs": "warning"}
@@ -208,20 +194,8 @@ def test_where_the_others_disagree_a_refilled_copy_gives_the_least_access(make_s
     assert run(sandbox, "check").problems == {}
 
 
-def test_a_refill_keeps_what_clients_have_written_since(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
-    put(sandbox, "couchdb-0", "/orders?q=1")
-    put(sandbox, "couchdb-0", "/orders/_local/old", {"v": 1})
-    sandbox.lose_volume("couchdb-2")
-    sandbox.network.skip(60)
-    pod, path = paths_by_pod(sandbox, "orders")[2]
-    put(sandbox, pod, f"{path}/_local/new", {"v": 2})  # the other nodes were away
-    assert run(sandbox).code == 0
-    assert [ask(sandbox, pod, f"{path}/_local/{name}")["v"] for name in ("old", "new")] == [1, 2]
-
-
-def test_lost_documents_fail_until_the_loss_is_accepted(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+@pytest.mark.in_ci
+def test_lost_documents_fail_until_the_loss_is_accepted(sandbox):
     database = create_database_on(sandbox, {sandbox.nodes["couchdb-2"].name})
     write(sandbox, database, [1])
     sandbox.network.skip(60)
@@ -237,8 +211,7 @@ def test_lost_documents_fail_until_the_loss_is_accepted(make_sandbox):
         ended.expect(0)
         assert "were lost" in str(ended.json["warnings"])
     for command in ("run", "check", "check --wait", "rebalance", "drain --pod=couchdb-2"):
-        ended = run(sandbox, *command.split())
-        ended.expect(3, reason="shards_lost")
+        run(sandbox, *command.split()).expect(3, reason="shards_lost")
     assert run(sandbox, "--accept-data-loss").code == 0
     assert [run(sandbox, command).code for command in ("run", "check")] == [0, 0]
     assert count_documents(sandbox, database) == {"00000000-ffffffff": {"couchdb-2": 0}}

@@ -15,7 +15,7 @@ from couchdiscover.observe.copies.comparison import Comparison
 from couchdiscover.observe.copies.growth import Growth
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, put
+from tests.support.setups.nodes import put
 from tests.support.stubs.fake_nodes import FakeFile, with_files
 from tests.support.stubs.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
 
@@ -128,10 +128,17 @@ def send_attachments(sandbox, seconds, *, arrives=True, fails=lambda *_: False):
     sandbox.intercept = answer
 
 
-def test_a_move_counts_down_while_only_attachments_arrive(make_sandbox):
-    sandbox = with_photos(make_sandbox, "rebalance")
-    send_attachments(sandbox, seconds=60)
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_a_move_counts_down_while_only_attachments_arrive_even_after_a_failed_step(make_sandbox):
+    sandbox, failures = with_photos(make_sandbox, "rebalance"), [True]
+
+    def fails_once(share, request):
+        return share > 0.5 and "/_reshard" in request.path and bool(failures) and failures.pop()
+
+    send_attachments(sandbox, seconds=100, fails=fails_once)
     log = run(sandbox, "rebalance", TIMEOUT).expect(0).err
+    assert "of the test" in log
     left = [float(size) for size in re.findall(r"copying: ([\d.]+) MB left", log)]
     assert left == sorted(left, reverse=True)
     assert len({size for size in left if 10 < size < 90}) >= 3
@@ -145,18 +152,10 @@ def test_a_refill_shows_its_size_while_only_attachments_arrive(make_sandbox):
     assert len(set(re.findall(r"Refilling: .* left \(([\d.]+) MB so far\)", log))) >= 3
 
 
-def test_attachments_still_count_after_a_failed_step(make_sandbox):
-    sandbox, failures = with_photos(make_sandbox, "rebalance"), [True]
-
-    def fails_once(share, request):
-        return share > 0.5 and "/_reshard" in request.path and bool(failures) and failures.pop()
-
-    send_attachments(sandbox, seconds=100, fails=fails_once)
-    assert "of the test" in run(sandbox, "rebalance", TIMEOUT).expect(0).err
-
-
-@pytest.mark.parametrize("command", ["rebalance", pytest.param("run", marks=pytest.mark.slow)])
-def test_a_push_that_keeps_starting_over_times_out(make_sandbox: Make, command: str) -> None:
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize("command", ["rebalance", "run"])
+def test_a_push_that_keeps_starting_over_times_out(make_sandbox, command):
     sandbox = with_photos(make_sandbox, command)
     send_attachments(sandbox, seconds=15, arrives=False)
     started = sandbox.network.now()

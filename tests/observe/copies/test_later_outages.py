@@ -14,7 +14,8 @@ from tests.support.setups.orders import FIRST, POD, SECOND, with_local_documents
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.situations import reconnect
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
 
 MODE = "/_node/_local/_config/couchdb/maintenance_mode"
 OWNER = "/_node/_local/_config/couchdiscover/maintenance"
@@ -91,7 +92,6 @@ def test_the_node_misses_writes_after_its_refill(make_sandbox):
     ended.expect(4, f"{POD} to have complete shard copies")
 
 
-@pytest.mark.in_ci
 @pytest.mark.parametrize(
     "before",
     [

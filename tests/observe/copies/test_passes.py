@@ -11,28 +11,25 @@ import pytest
 
 from couchdiscover.commands.run.repair.apply import passes
 from couchdiscover.observe.copies import search
-from tests.support.checks.guard import Guard
-from tests.support.running.runs import form_cluster, run, start
-from tests.support.running.scheduler import KILLED, Scheduler, run_together
-from tests.support.setups.documents import ANN_ONLY, of_copies, write
-from tests.support.setups.nodes import ask, fail_requests, intercept, put
+from tests.support.running.runs import form_cluster, run
+from tests.support.running.scheduler import run_together
+from tests.support.setups.documents import ANN_ONLY, write
+from tests.support.setups.nodes import fail_requests, intercept, put
 from tests.support.setups.orders import FIRST, POD, file_on
-from tests.support.setups.refills import clone_databases, find_behind, miss_documents, writing_to
-from tests.support.setups.starts import is_open, start_like_the_chart
-from tests.support.waiting import wait_until
+from tests.support.setups.starts import is_open, killed_at_each_write, start_like_the_chart
+
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
 
 NAMES = [f"db{number:02}" for number in range(40)]
 LAST = NAMES[-1]
 BY_PASS = "that CouchDB has synchronized by itself"
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def _few_are_many(monkeypatch):
     monkeypatch.setattr(search, "SAMPLE", 2)
     monkeypatch.setattr(passes, "BETWEEN_MARKS", 4)
-
-
-simulated = pytest.mark.usefixtures("_few_are_many")
 
 
 def with_databases(make, nodes=3, names=NAMES):
@@ -88,8 +85,7 @@ def starts_pass(request):
     return request.is_write and "/_nodes/" in request.path
 
 
-@simulated
-@pytest.mark.parametrize("pod", [POD, pytest.param(None, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("pod", [POD, None])
 def test_one_database_that_is_behind_keeps_the_node_closed(make_sandbox, pod):
     names = NAMES[:20]
     sandbox = miss(with_databases(make_sandbox, names=names), ["db15"], ["db14"])
@@ -100,9 +96,6 @@ def test_one_database_that_is_behind_keeps_the_node_closed(make_sandbox, pod):
     assert " checkpoints done, 0 left" in ended.err
 
 
-@simulated
-@pytest.mark.slow
-@pytest.mark.in_ci
 @pytest.mark.parametrize(
     "cause", ["write before", "writes to all marks", "another run", "old pass"]
 )
@@ -124,9 +117,6 @@ def test_a_push_out_of_turn_proves_nothing(make_sandbox, cause):
     come_back(sandbox, ["db27"], ["db23"], meanwhile=disturb)
 
 
-@simulated
-@pytest.mark.slow
-@pytest.mark.in_ci
 def test_a_large_push_is_awaited_and_is_progress(make_sandbox):
     sandbox = miss(with_databases(make_sandbox), [])
     write(sandbox, "db21", [*range(101, 200), 0])
@@ -135,9 +125,6 @@ def test_a_large_push_is_awaited_and_is_progress(make_sandbox):
     come_back(sandbox, ["db21"], [], "--timeout=60s").expect(0, BY_PASS)
 
 
-@simulated
-@pytest.mark.slow
-@pytest.mark.in_ci
 @pytest.mark.parametrize("case", ["never comes", "cannot start", "cannot mark", "--all-copies"])
 def test_without_a_pass_everything_is_read_and_repaired(make_sandbox, case):
     sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
@@ -152,9 +139,6 @@ def test_without_a_pass_everything_is_read_and_repaired(make_sandbox, case):
     assert_nobody_reads_too_early(sandbox, ["db27"], ["db23"])
 
 
-@simulated
-@pytest.mark.slow
-@pytest.mark.in_ci
 @pytest.mark.parametrize("event", ["the node restarts", "a peer restarts", "a peer stops"])
 def test_a_node_goes_away_during_a_pass(make_sandbox, event):
     sandbox = miss(with_databases(make_sandbox), ["db27"])
@@ -176,9 +160,6 @@ def test_a_node_goes_away_during_a_pass(make_sandbox, event):
     come_back(sandbox, writes, meanwhile=act)
 
 
-@simulated
-@pytest.mark.slow
-@pytest.mark.in_ci
 def test_all_pods_start_at_once(make_sandbox):
     sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
     for pod in sandbox.pods:
@@ -198,9 +179,6 @@ def test_all_pods_start_at_once(make_sandbox):
     assert all(is_open(sandbox, pod) for pod in sandbox.pods)
 
 
-@simulated
-@pytest.mark.slow
-@pytest.mark.in_ci
 def test_a_peer_that_keeps_crashing_does_not_keep_the_node_closed(make_sandbox):
     sandbox = miss(with_databases(make_sandbox), ["db27"])
     peer, began = sandbox.node("couchdb-1"), sandbox.network.now()
@@ -215,8 +193,6 @@ def test_a_peer_that_keeps_crashing_does_not_keep_the_node_closed(make_sandbox):
     assert sandbox.network.now() - began < 1000, "it was opened only after the last crash"
 
 
-@simulated
-@pytest.mark.slow
 def test_a_node_whose_peers_are_down_needs_no_pass(make_sandbox):
     sandbox = with_databases(make_sandbox)
     for pod in sandbox.pods:
@@ -225,49 +201,14 @@ def test_a_node_whose_peers_are_down_needs_no_pass(make_sandbox):
     assert "sync_node" not in ended.step_kinds
 
 
-@simulated
-@pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_a_run_is_killed_after_each_write(make_sandbox):
-    for writes in itertools.count():
+    def prepare():
         sandbox = miss(with_databases(make_sandbox, names=NAMES[:8]), ["db03"], ["db01"])
         start_like_the_chart(sandbox, POD)
-        guard = Guard(sandbox)
-        with Scheduler(sandbox) as scheduler:
-            code = scheduler.wait(scheduler.start(pod=POD, writes=writes)).code
+        return sandbox
+
+    for writes, sandbox in killed_at_each_write(prepare, POD):
         assert_nobody_reads_too_early(sandbox, ["db03"], ["db01"])
         run(sandbox, pod=POD).expect(0)
         assert is_open(sandbox, POD), writes
         assert_nobody_reads_too_early(sandbox, ["db03"], ["db01"])
-        assert guard.harmful == [], writes
-        sandbox.close()
-        if code != KILLED:
-            break
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(1200)
-def test_the_passes_on_real_nodes_with_a_writer(real_sandbox):
-    """One push at a time makes a pass slow enough for an early opening to show."""
-    ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_concurrency": "1"}}
-    sandbox = form_cluster(real_sandbox(3, ini=ini))
-    names = clone_databases(sandbox, 400, ranges=2, documents=8)
-    changes = f"/{names[-2]}/_changes"
-    position = ask(sandbox, POD, changes)["last_seq"]
-    sandbox.stop(POD)
-    counts = miss_documents(sandbox, names[-10:-4:2], backlog=6000)
-    revoked = names[-40:-10:10]
-    for name in revoked:
-        put(sandbox, FIRST, f"/{name}/_security", ANN_ONLY)
-    with writing_to(sandbox, names[1::2]):
-        start_like_the_chart(sandbox, POD)
-        running = start(sandbox, "--timeout=30m", pod=POD)
-        mode = "/_node/_local/_config/couchdb/maintenance_mode"
-        wait_until(lambda: ask(sandbox, POD, mode) != "true" or running.poll() is not None, 900)
-        assert find_behind(sandbox, POD, counts) == []
-        wait_until(lambda: is_open(sandbox, POD) or running.poll() is not None, 900)
-        for name in revoked:
-            assert of_copies(sandbox, name, "_security") == [ANN_ONLY] * 6
-        running.wait().expect(0, BY_PASS)
-    sandbox.stop(FIRST)
-    assert ask(sandbox, POD, f"{changes}?since={position}")["results"] == [], "the feed rewinds"

@@ -11,6 +11,9 @@ from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import write
 from tests.support.setups.nodes import has_equal_copies, intercept, put
 
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
+
 DATABASES = [f"db{number:02}" for number in range(20)]
 POD, SAMPLE = "couchdb-2", 6
 """The sample is larger than the four ranges of the system databases."""
@@ -68,29 +71,18 @@ def test_two_copies_come_first(sandbox):
 
 
 @pytest.mark.parametrize("pod", [POD, None])
-@pytest.mark.slow
-def test_all_copies_are_read_if_one_is_behind(sandbox, pod):
+def test_all_copies_are_read_if_one_is_behind_although_that_outlasts_the_timeout(sandbox, pod):
     miss_a_write_in_each(sandbox)
-    bring_writes_when_told(sandbox, seconds_a_read=1)
-    ended = run(sandbox, pod=pod)
-    ended.expect(0)
+    bring_writes_when_told(sandbox, seconds_a_read=2)
+    ended = run(sandbox, "--timeout=60s", pod=pod).expect(0)
     assert ended.json["not_checked"] == []
     assert ended.json["warnings"] == []
     assert all(has_equal_copies(sandbox, database) for database in DATABASES)
 
 
-@pytest.mark.slow
-def test_a_search_that_advances_outlasts_the_timeout(sandbox):
-    miss_a_write_in_each(sandbox)
-    bring_writes_when_told(sandbox, seconds_a_read=2)
-    assert run(sandbox, "--timeout=60s", pod=POD).expect(0).json["not_checked"] == []
-
-
-@pytest.mark.slow
 def test_check_advises_to_read_all_copies(sandbox):
     miss_a_write_in_each(sandbox)
-    checked = run(sandbox, "check")
-    checked.expect(3, reason="copies_incomplete")
+    checked = run(sandbox, "check").expect(3, reason="copies_incomplete")
     assert "Run `couchdiscover run --all-copies`" in checked.last_line
     bring_writes_when_told(sandbox)
     assert run(sandbox, "--all-copies").code == 0

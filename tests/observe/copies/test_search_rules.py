@@ -4,8 +4,6 @@ The search begins with a sample, and widens if it finds a copy that is behind. I
 examines the copies of couchdb-2.
 """
 
-from collections.abc import Callable
-
 import pytest
 from msgspec.structs import replace
 
@@ -18,7 +16,6 @@ from tests.support.stubs.observations import RANGE, database, name, names, node,
 SHOP = database("shop", 0, 1, 2)
 FIVE = [database(f"db{number}", 0, 1, 2) for number in range(5)]
 DEPTH = Depth.COPIES_BEHIND
-Change = Callable[[FakeNodes], object]
 
 
 @pytest.fixture(autouse=True)

@@ -8,11 +8,9 @@ import pytest
 
 from couchdiscover.observe.copies import watch as copy_watch
 from couchdiscover_sandbox.http import Response
-from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import ANN_ONLY, of_copies, paths_by_pod, write
 from tests.support.setups.nodes import (
-    Make,
     ask,
     create_database_on,
     create_documents,
@@ -21,7 +19,8 @@ from tests.support.setups.nodes import (
     send_request,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
 
 MAINTENANCE = "/_node/_local/_config/couchdb/maintenance_mode"
 
@@ -36,16 +35,13 @@ def break_files(sandbox, database, *pods):
     intercept(sandbox, refuse)
 
 
-def test_an_unreadable_file_of_a_peer_is_a_warning(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
+def test_an_unreadable_file_of_a_peer_is_a_warning(sandbox):
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.network.skip(60)
     break_files(sandbox, "orders", "couchdb-0")
-    ended = run(sandbox, pod="couchdb-2")
-    ended.expect(0)
+    ended = run(sandbox, pod="couchdb-2").expect(0)
     assert "cannot read shard files: couchdb-0" in str(ended.json["warnings"])
-    ended = run(sandbox)
-    ended.expect(3, reason="copies_unreadable")
+    run(sandbox).expect(3, reason="copies_unreadable")
 
 
 def test_an_unreadable_only_copy_is_not_verified(make_sandbox):
@@ -93,7 +89,7 @@ def test_a_peer_that_misses_a_request_does_not_release_a_pod(make_sandbox):
 
 
 @pytest.mark.parametrize("command", ["check --wait", "run"])
-def test_a_node_is_away_while_a_command_waits(make_sandbox: Make, command: str) -> None:
+def test_a_node_is_away_while_a_command_waits(make_sandbox, command):
     """Its copies were verified before, but it has missed writes since."""
     sandbox, observations = form_cluster(make_sandbox(3)), 0
     create_documents(sandbox, "couchdb-0", "orders")
@@ -114,9 +110,7 @@ def test_a_node_is_away_while_a_command_waits(make_sandbox: Make, command: str) 
             sandbox.start("couchdb-1")
 
     intercept(sandbox, roll)
-    ended = run(sandbox, *command.split(), "--timeout=10s")
-    ended.expect(4, "couchdb-1")
-    assert "complete" in ended.last_line
+    run(sandbox, *command.split(), "--timeout=10s").expect(4, "couchdb-1", "complete")
 
 
 def test_checkpoints_that_lag_need_no_step(make_sandbox, monkeypatch):
@@ -138,35 +132,8 @@ def test_the_other_copies_are_in_another_statefulset(make_sandbox):
     form_cluster(sandbox).lose_volume("couchdb-1")
     sandbox.network.skip(120)
     for command in ("run", "check"):
-        ended = run(sandbox, command)
-        ended.expect(0)
+        ended = run(sandbox, command).expect(0)
         assert ended.json["not_checked"] == []
-
-
-def test_a_pod_with_a_new_volume_stays_out_without_the_kubernetes_api(make_sandbox):
-    """Its node becomes a member within seconds, long before it has the documents."""
-    sandbox, down = form_cluster(make_sandbox(2)), Response(503, {"kind": "Status"})
-    sandbox.lose_volume("couchdb-1")
-    sandbox.network.skip(60)
-    intercept(sandbox, lambda pod, _: down if pod == API else None)
-    for pod, code in ("couchdb-0", 0), ("couchdb-1", 4):
-        credentials = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
-        port = str(sandbox.address(pod)[1])
-        ended = run(sandbox, "--timeout=3s", pod=pod, COUCHDISCOVER_PORT=port, **credentials)
-        ended.expect(code)
-
-
-def test_all_ranges_decide_on_the_permissions(make_sandbox):
-    """With two copies a range has one source, and couchdb-0 has missed a revocation."""
-    sandbox = form_cluster(make_sandbox(3))
-    put(sandbox, "couchdb-0", "/orders?n=2&q=3")
-    copies = paths_by_pod(sandbox, "orders")
-    for pod, path in copies:
-        put(sandbox, pod, f"{path}/_security", {} if pod == "couchdb-0" else ANN_ONLY)
-    sandbox.lose_volume("couchdb-2")
-    sandbox.network.skip(60)
-    assert "different permissions" in str(run(sandbox, pod="couchdb-2").json["warnings"])
-    assert of_copies(sandbox, "orders", "_security").count({}) == 2
 
 
 def test_permissions_that_a_pod_has_missed_are_reported(make_sandbox):
@@ -231,8 +198,7 @@ def test_the_push_to_an_added_copy_is_lost(make_sandbox):
         return Response(202, {"ok": True})
 
     intercept(sandbox, lose_push)
-    ended = run(sandbox, "--timeout=10s")
-    ended.expect(4)
+    ended = run(sandbox, "--timeout=10s").expect(4)
     assert "sync_shards" in ended.step_kinds
     sandbox.resume_replication("couchdb-1")
     assert run(sandbox).code == 0

@@ -4,23 +4,17 @@ With many databases, one verdict applies to a whole group of copies, and we disc
 single copies (the update sequences that they must reach).
 """
 
-from collections.abc import Callable
-
 import pytest
 
-from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.couch.file_sets import FileGroup, FileSet, group_by_answers
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.observe.copies import comparison
 from couchdiscover.observe.copies import watch as copy_watch
 from couchdiscover.observe.copies.evidence import Evidence
-from couchdiscover.observe.copies.states import Facts
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import QUICK, has_equal_copies, put
 
 NAMES = [f"db{number}" for number in range(7)]
-
-Judge = Callable[[Facts], CopyState]
 
 
 @pytest.mark.slow
@@ -46,8 +40,7 @@ def test_a_lost_volume_with_more_copies_than_are_watched(make_sandbox, monkeypat
     assert run(sandbox, *QUICK, pod="couchdb-1").code == 4
 
     sandbox.resume_replication("couchdb-1")
-    ended = run(sandbox, pod="couchdb-1")
-    ended.expect(0)
+    ended = run(sandbox, pod="couchdb-1").expect(0)
     assert ended.json["not_checked"] == [], ended.err
     assert all(has_equal_copies(sandbox, name) for name in NAMES)
 

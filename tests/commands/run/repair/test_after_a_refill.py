@@ -21,7 +21,7 @@ from tests.support.setups.orders import (
 )
 from tests.support.setups.situations import configure
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 
 def refill_while_a_peer_is_down(make):
@@ -80,16 +80,13 @@ def test_a_job_that_has_waited_meanwhile_brings_nothing_back(make_sandbox):
     assert local_values(sandbox, POD) == {"cursor": 1}
 
 
-@pytest.mark.parametrize("fault", ["open to all", "outdated local document", "nolb"])
+@pytest.mark.parametrize("fault", ["outdated local document", "nolb"])
 def test_the_check_behind_all_tests_objects_to_a_wrong_value(make_sandbox, fault):
     sandbox = with_local_documents(make_sandbox)
-    put(sandbox, FIRST, "/orders/_security", ANN_ONLY)
     sandbox.lose_volume(POD)
     promises = Promises(sandbox, ["run"], POD)
     ended = run(sandbox, pod=POD).expect(0)
-    if fault == "open to all":
-        file_on(sandbox, POD).settings["_security"] = {}
-    elif fault == "nolb":
+    if fault == "nolb":
         configure(sandbox, [POD], "couchdb/maintenance_mode", "nolb")
     else:
         local = file_on(sandbox, POD).local

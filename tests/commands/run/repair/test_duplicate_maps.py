@@ -88,8 +88,7 @@ def test_an_unread_revision_is_not_a_duplicate(make_sandbox, status, code):
 def test_a_failed_deletion_is_a_warning_and_the_next_run_repeats_it(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox)
     intercept(sandbox, lambda _, request: Wire(reset=True) if is_deletion(request) else None)
-    ended = run(sandbox)
-    ended.expect(0)
+    ended = run(sandbox).expect(0)
     assert "Failed to delete duplicate revisions" in str(ended.json["warnings"])
     intercept(sandbox, lambda _pod, _request: None)
     run(sandbox).expect(0)
@@ -104,8 +103,7 @@ def test_another_run_deletes_the_duplicate_first(make_sandbox):
             ask(sandbox, "couchdb-1", request.path, "POST", request.json())
 
     intercept(sandbox, delete_through_another_node)
-    ended = run(sandbox)
-    ended.expect(0)
+    ended = run(sandbox).expect(0)
     assert "duplicate" not in str(ended.json["warnings"])
     assert_resolved(sandbox)
 
@@ -133,12 +131,15 @@ def test_the_database_can_be_deleted_and_created_again(make_sandbox, *, runs_fir
     assert_resolved(sandbox)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 def test_a_drain_does_not_turn_a_duplicate_into_a_conflict(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox, 4)
     run(sandbox, "drain", "--replicas=3").expect(0)
     assert_resolved(sandbox)
 
 
+@pytest.mark.in_ci
 @pytest.mark.slow
 def test_a_move_does_not_mistake_a_deleted_duplicate_for_a_deleted_database(make_sandbox):
     """The move edits the lower revision, and only then learns that another run has deleted it."""
@@ -163,6 +164,7 @@ def test_a_move_does_not_mistake_a_deleted_duplicate_for_a_deleted_database(make
     }
 
 
+@pytest.mark.in_ci
 @pytest.mark.slow
 @pytest.mark.parametrize("is_replicated", [True, False])
 def test_adopt_does_not_turn_a_duplicate_into_a_conflict(make_sandbox, *, is_replicated):
@@ -209,7 +211,7 @@ def test_real_nodes_need_no_operator_for_a_duplicate(real_sandbox):
     put(sandbox, "couchdb-0", "/orders/first", {"amount": 1})
     run(sandbox, "check").expect(0)
     ask(sandbox, "couchdb-0", "/deleted", "DELETE")
-    run(sandbox, "drain", "--replicas=3").expect(0)
+    run(sandbox, "drain", "--replicas=3", TEST_PATCHES="expect_short_requests").expect(0)
     assert "_conflicts" not in ask(sandbox, "couchdb-0", f"{SHARD_MAP}?conflicts=true")
     assert ask(sandbox, "couchdb-0", "/orders/first")["amount"] == 1
     assert "deleted" not in ask(sandbox, "couchdb-0", "/_all_dbs")

@@ -4,11 +4,9 @@
 settings, and two of them outvote the ``_security`` of the original.
 """
 
-import time
-
 import pytest
 
-from tests.support.running.runs import form_cluster, run, start
+from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import ANN_ONLY, of_copies
 from tests.support.setups.nodes import ask, finish_setup, intercept, put
 from tests.support.setups.situations import configure, restart_with_own_name
@@ -28,6 +26,8 @@ def copies_by_range(sandbox, database):
     return {len(names) for names in ask(sandbox, FIRST, f"/{database}/_shards")["shards"].values()}
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize(("setting", "value"), SETTINGS)
 def test_run_leaves_a_database_with_its_own_setting_to_rebalance(make_sandbox, setting, value):
     sandbox = form_cluster(make_sandbox(1))
@@ -43,17 +43,14 @@ def test_run_leaves_a_database_with_its_own_setting_to_rebalance(make_sandbox, s
     assert [ask(sandbox, pod, f"/_users/{setting}") for pod in sandbox.pods] == [before] * 3
 
 
-@pytest.mark.moves
-def test_a_scale_up_from_one_node_keeps_the_permissions(newest_or_real):
-    sandbox = form_cluster(newest_or_real(1))
+def test_a_scale_up_from_one_node_keeps_the_permissions(make_sandbox):
+    sandbox = form_cluster(make_sandbox(1))
     configure(sandbox, [FIRST], "couchdb/users_db_security_editable", "true")
     securities = {"_users": {}, "_replicator": ANN_ONLY}
     for name, security in securities.items():
         put(sandbox, FIRST, f"/{name}/_security", security)
-    arguments = "scale", "--replicas=3"
-    ended = start(sandbox, *arguments).wait(900) if sandbox.is_real else run(sandbox, *arguments)
-    ended.expect(0)
-    time.sleep(10) if sandbox.is_real else sandbox.network.skip(60)
+    run(sandbox, "scale", "--replicas=3").expect(0)
+    sandbox.network.skip(60)
     for name, security in securities.items():
         assert of_copies(sandbox, name, "_security") == [security] * 6
 
@@ -98,9 +95,8 @@ def test_a_renamed_new_node_joins_although_a_script_has_set_its_permissions(make
     run(sandbox).expect(0)
 
 
-def test_a_new_node_joins_although_a_script_has_set_its_permissions(make_sandbox):
+def test_a_new_node_joins_although_a_script_has_set_its_permissions(sandbox):
     """The cluster's ``_users`` replaces the new node's, so the cluster's clients see no change."""
-    sandbox = form_cluster(make_sandbox(3))
     before = ask(sandbox, FIRST, "/_users/_security")
     sandbox.scale(4)
     finish_setup(sandbox, "couchdb-3")

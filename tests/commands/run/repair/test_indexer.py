@@ -21,7 +21,11 @@ from tests.support.setups.nodes import ask, put, stop_pods
 from tests.support.setups.orders import FIRST, POD, SECOND
 from tests.support.waiting import repeating, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+
+
 OWN_LIMITS = {"batch_channels": "4", "incremental_channels": "7"}
+TEN_ROWS = {"map": "function (doc) { for (var i = 0; i < 10; i++) emit(i) }", "reduce": "_count"}
 
 
 class Indexer:
@@ -133,7 +137,6 @@ def test_a_skipped_wait_restores_the_indexer(make_sandbox, reason):
     indexer.check_is_usual()
 
 
-@pytest.mark.slow
 def test_the_users_limits_return_after_a_kill_at_any_write(make_sandbox):
     for writes in count(1):
         indexer = Indexer(make_sandbox, OWN_LIMITS if writes % 2 else {})
@@ -147,9 +150,9 @@ def test_the_users_limits_return_after_a_kill_at_any_write(make_sandbox):
             break
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("delay", [0.0, 0.02, 0.1, 2.0, 3.1])
-@pytest.mark.parametrize("other", [POD, None], ids=["in the pod", "a Job"])
+@pytest.mark.parametrize(
+    ("other", "delay"), [(POD, 0.0), (None, 0.0), (POD, 0.02), (None, 0.1), (POD, 2.0), (None, 3.1)]
+)
 def test_two_runs_at_once_restore_the_indexer(make_sandbox, other, delay):
     indexer = Indexer(make_sandbox, OWN_LIMITS)
     indexer.sandbox.network.later(3, indexer.fill)
@@ -178,8 +181,6 @@ def test_a_rest_that_arrives_after_the_node_has_opened_is_undone(make_sandbox):
     assert sandbox.node(POD).config.get("couchdiscover", "incremental_channels")
 
 
-@pytest.mark.slow
-@pytest.mark.in_ci
 def test_a_refill_of_real_nodes_misses_no_row(real_sandbox):
     """A client writes, the user has own limits, and two design documents share an index."""
     sandbox = form_cluster(real_sandbox(3, ini={"ken": OWN_LIMITS}))
@@ -192,7 +193,17 @@ def test_a_refill_of_real_nodes_misses_no_row(real_sandbox):
         store(partial(ask, sandbox), FIRST, name, map(document, range(size)))
         store(partial(ask, sandbox), FIRST, name, [*designs, twin, on_request, views_on_request])
         ask(sandbox, FIRST, f"/{name}/_design/v0/_view/v?limit=0")
-    wait_until(lambda: not ask(sandbox, FIRST, "/_active_tasks"), 300)
+
+    def counts():
+        """Returns the rows that clients get through each pod, if they do not wait for an index."""
+        paths = [f"/large/_design/slow/_view/all?{q}" for q in ("update=false", "stale=ok")]
+        answers = (ask(sandbox, pod, path) for pod in sandbox.pods for path in paths * 5)
+        return {sum(row["value"] for row in answer["rows"]) for answer in answers}
+
+    put(sandbox, FIRST, "/large")
+    ask(sandbox, FIRST, "/large/_bulk_docs?w=3", "POST", {"docs": [{}] * 4000})
+    put(sandbox, FIRST, "/large/_design/slow?w=3", {"views": {"all": TEN_ROWS}})
+    wait_until(lambda: not ask(sandbox, FIRST, "/_active_tasks") and counts() == {40_000}, 300)
 
     sandbox.stop(POD)
     running = start(sandbox, pod=POD)
@@ -200,6 +211,7 @@ def test_a_refill_of_real_nodes_misses_no_row(real_sandbox):
     wait_until(lambda: "maintenance_mode" in ask(sandbox, POD, "/_node/_local/_config/couchdb"))
     with repeating({partial(ask, sandbox, FIRST, "/app", "POST", {"n": 0}): 1.0}):
         ended = running.wait(600).expect(0)
+    assert counts() == {40_000}
     assert count_missing_rows(sandbox, POD, ["app"], documents) == 0
     assert count_missing_rows(sandbox, POD, ["sparse"], 1) == 0
     assert "resume_indexer" in [step["step"] for step in ended.json["steps"]]
@@ -207,8 +219,6 @@ def test_a_refill_of_real_nodes_misses_no_row(real_sandbox):
     assert ask(sandbox, POD, "/_node/_local/_config/ken") == OWN_LIMITS
 
 
-@pytest.mark.slow
-@pytest.mark.in_ci
 def test_a_copy_that_the_indexer_has_dropped_is_built_anyway(real_sandbox):
     """A small copy can be filled before the indexer has started. We imitate that by ken.ignore."""
     sandbox = form_cluster(real_sandbox(3))

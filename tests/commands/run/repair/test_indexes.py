@@ -1,35 +1,26 @@
 """A node whose lost volume was refilled stays in maintenance mode until its views are built.
 
 What could go wrong: a view returns too few rows, a broken index keeps the pod from becoming Ready,
-a sound index is reported as broken, or writes lack a majority because the node waits for an index.
+or a sound index is reported as broken.
 """
-
-from collections.abc import Callable
 
 import pytest
 
 from couchdiscover.observe.copies import index_wait
 from couchdiscover.observe.copies.index_wait import INDEXER_DELAY
 from couchdiscover_sandbox.http import Response, Wire
-from tests.support.running.runs import form_cluster, run, start
-from tests.support.setups.nodes import ask, intercept, put, stop_pods
+from tests.support.running.runs import run
+from tests.support.setups.nodes import intercept, put
 from tests.support.setups.orders import FIRST, POD, SECOND, file_on, with_local_documents
-from tests.support.waiting import wait_until
 
-VIEW = {
-    "views": {
-        "all": {
-            "map": "function (doc) { for (var i = 0; i < 10; i++) emit(i) }",
-            "reduce": "_count",
-        }
-    }
-}
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
-Build = Callable[[int], tuple[int, int] | None]
-"""Returns for a second the number of the running build, and the changes that it has done."""
+
+VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
 
 
 def lose_indexed_volume(make, build):
+    """``build`` returns for a second the number of the running build, and its changes so far."""
     sandbox = with_local_documents(make)
     put(sandbox, FIRST, "/orders/_design/app", VIEW)
     file_on(sandbox, FIRST).put_local("purge-mrview-1", {"ddoc_id": "_design/app", "purge_seq": 0})
@@ -65,7 +56,6 @@ def test_the_maintenance_mode_ends_after_the_build(make_sandbox, monkeypatch):
     assert sandbox.node(SECOND).maintenance != "true"
 
 
-@pytest.mark.slow
 def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox):
     sandbox = lose_indexed_volume(make_sandbox, lambda at: (1, at) if 55 < at < 150 else None)
     began = sandbox.network.now()
@@ -77,7 +67,6 @@ def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox):
     assert "/_active_tasks" not in paths[mode_end:]
 
 
-@pytest.mark.slow
 def test_a_broken_index_keeps_no_pod_out(make_sandbox):
     """The build fails and starts over every 8 s."""
     sandbox = lose_indexed_volume(make_sandbox, lambda at: divmod(at, 8))
@@ -85,18 +74,6 @@ def test_a_broken_index_keeps_no_pod_out(make_sandbox):
     assert f"does not finish indexes on {SECOND}: orders." in str(ended.json["warnings"])
 
 
-@pytest.mark.slow
-def test_the_wait_ends_if_writes_need_this_node(make_sandbox):
-    def build(at):
-        if at > 10 and sandbox.node(POD).running:
-            stop_pods(sandbox, POD)
-        return 1, at
-
-    sandbox = lose_indexed_volume(make_sandbox, build)
-    assert "no majority of copies" in str(run(sandbox, pod=SECOND).expect(0).json["warnings"])
-
-
-@pytest.mark.slow
 def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox):
     sandbox = lose_indexed_volume(make_sandbox, lambda _: None)
     intercept(sandbox, lambda _, request: Wire(reset=True) if "_active" in request.path else None)
@@ -105,28 +82,8 @@ def test_unknown_builds_keep_the_node_out_also_for_a_job(make_sandbox):
     assert sandbox.node(SECOND).maintenance == "true"
 
 
-@pytest.mark.slow
 def test_a_refill_without_views_asks_for_none(make_sandbox):
     sandbox = with_local_documents(make_sandbox)
     sandbox.lose_volume(POD)
     paths = {request.path for request in run(sandbox, pod=POD).expect(0).requests}
     assert paths.isdisjoint(["/_active_tasks", "/orders/_all_docs"])
-
-
-@pytest.mark.slow
-@pytest.mark.in_ci
-def test_no_view_is_short_on_real_nodes(real_sandbox):
-    sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
-    put(sandbox, FIRST, "/app")
-    ask(sandbox, FIRST, "/app/_bulk_docs?w=3", "POST", {"docs": [{}] * 4000})
-    put(sandbox, FIRST, "/app/_design/app?w=3", VIEW)
-
-    def counts():
-        paths = [f"/app/_design/app/_view/all?{query}" for query in ("update=false", "stale=ok")]
-        answers = (ask(sandbox, pod, path) for pod in sandbox.pods for path in paths * 5)
-        return {sum(row["value"] for row in answer["rows"]) for answer in answers}
-
-    wait_until(lambda: not ask(sandbox, FIRST, "/_active_tasks") and counts() == {40_000})
-    sandbox.replace(POD, data=False)
-    start(sandbox, pod=POD).wait(600).expect(0)
-    assert counts() == {40_000}

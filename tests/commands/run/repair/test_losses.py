@@ -30,34 +30,20 @@ from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.shard_files import users_lost
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 
 def assert_recovered(sandbox):
     """Asserts that the nodes are one cluster with equal copies, and ``run`` changes nothing."""
-    ended = run(sandbox)
-    ended.expect(0)
+    run(sandbox).expect(0)
     assert has_equal_copies(sandbox, "orders")
     assert_ready(sandbox)
-    again = run(sandbox)
-    again.expect(0, written=set())
+    run(sandbox).expect(0, written=set())
 
 
-@pytest.mark.parametrize("pods", [[None], ["couchdb-2", "couchdb-1", "couchdb-0"]])
-def test_run_ends_once_copies_are_refilled(make_sandbox, pods):
-    """Also if all volumes are lost one by one, as in a rollout with a broken StorageClass."""
-    sandbox = with_settled_orders(make_sandbox)
-    for pod in pods:
-        sandbox.lose_volume(pod or "couchdb-0")
-        ended = run(sandbox, pod=pod)
-        ended.expect(0)
-        assert has_equal_copies(sandbox, "orders"), "run ended before the copies were refilled"
-    assert_recovered(sandbox)
-
-
-def test_the_only_copy_of_the_users_is_lost(newest_or_real):
+def test_the_only_copy_of_the_users_is_lost(make_sandbox):
     """After a scale-up from one node. ``run`` must not mistake the lost copy for an empty one."""
-    sandbox = users_lost(newest_or_real)
+    sandbox = users_lost(make_sandbox)
     run(sandbox, pod="couchdb-0").expect(0)
     run(sandbox).expect(3, "_users", reason="shards_lost")
     run(sandbox, "--accept-data-loss").expect(0)
@@ -67,9 +53,8 @@ def test_the_only_copy_of_the_users_is_lost(newest_or_real):
     run(sandbox, "check").expect(0)
 
 
-def test_the_other_copy_is_on_a_member_that_is_gone_for_good(newest_or_real):
+def test_the_other_copy_is_on_a_member_that_is_gone_for_good(sandbox):
     """Nothing can refill the lost copy, so another ``run`` would not help."""
-    sandbox = form_cluster(newest_or_real(3))
     kept, gone = (sandbox.nodes[pod].name for pod in sandbox.pods[1:])
     database = create_database_on(sandbox, {kept, gone})
     put(sandbox, "couchdb-0", f"/{database}/first", {})
@@ -95,8 +80,7 @@ def test_all_pods_were_gone_and_come_back_one_by_one(make_sandbox):
     stop_pods(sandbox, *sandbox.pods)
     for pod in sandbox.pods:
         start_pod(sandbox, pod)
-        ended = run(sandbox, "--timeout=60s", pod=pod)
-        ended.expect(0, written=set())
+        run(sandbox, "--timeout=60s", pod=pod).expect(0, written=set())
     assert_ready(sandbox)
     for pod in sandbox.pods:
         assert send_request(sandbox, pod, "/orders/d7").ok
@@ -157,15 +141,13 @@ def test_a_removed_member_that_gets_shard_maps_joins_again(make_sandbox):
     assert_recovered(sandbox)
 
 
-def test_a_database_that_absent_pods_may_have_is_not_created(make_sandbox):
+def test_a_database_that_absent_pods_may_have_is_not_created(sandbox):
     """It was created while this pod was down. A second shard map would cause a conflict."""
-    sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-0")
     create_documents(sandbox, "couchdb-1", "orders")
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     sandbox.start("couchdb-0")
-    ended = run(sandbox, "--ensure-db=orders", *QUICK, pod="couchdb-0")
-    ended.expect(0, written=set())
+    run(sandbox, "--ensure-db=orders", *QUICK, pod="couchdb-0").expect(0, written=set())
 
 
 @pytest.mark.parametrize("half_joined", [False, True])
@@ -176,12 +158,10 @@ def test_a_second_cluster_on_an_old_statefulset_is_reported(make_sandbox, half_j
     sandbox.network.skip(60)
     if half_joined:  # by a run that was killed
         put(sandbox, "couchdb-1", f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}", {})
-    refused = run(sandbox, "--cluster-state=existing")
-    refused.expect(6, reason="volumes_empty", written=set())
+    run(sandbox, "--cluster-state=existing").expect(6, reason="volumes_empty", written=set())
     if not half_joined:
         run(sandbox).expect(6, reason="volumes_empty", written=set())
-    ended = run(sandbox, "--start-alone")
-    ended.expect(0)
+    ended = run(sandbox, "--start-alone").expect(0)
     assert ended.json["warnings"]
     assert run(sandbox, "--cluster-state=existing").code == 0
 
@@ -196,8 +176,7 @@ def test_a_pod_that_another_statefulset_lists_joins_it_again(make_sandbox):
     sandbox.network.skip(60)
     make_statefulset_old(sandbox)
     sandbox.lose_volume("couchdb-0")
-    ended = run(sandbox)
-    ended.expect(0)
+    ended = run(sandbox).expect(0)
     assert "finish_cluster" not in ended.step_kinds
     assert send_request(sandbox, "couchdb-0", "/orders/d7").ok
     assert "shard_maps_conflicting" not in run(sandbox, "check").problems

@@ -24,6 +24,8 @@ def with_single_copies(make):
     return sandbox
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("remedy", ["delete", "create again", "accept"])
 def test_each_pod_in_turn_loses_its_volume(make_sandbox, remedy):
     sandbox = with_single_copies(make_sandbox)

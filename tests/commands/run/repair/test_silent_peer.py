@@ -7,7 +7,6 @@ response `run` did not wait for is taken as proof that a copy has caught up.
 
 import itertools
 import signal
-from collections.abc import Callable
 
 import pytest
 
@@ -18,15 +17,15 @@ from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod
 from tests.support.setups.nodes import ask, intercept, put
-from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
 
 PEER, POD, SOURCE = "couchdb-0", "couchdb-1", "couchdb-2"
 NAMES = ("app", "orders", "zones")
 MANY_NAMES = [f"app{number:02}" for number in range(30)]
 MODE = "/_node/_local/_config/couchdb/maintenance_mode"
-
-Outage = Callable[[Sandbox], None]
 
 
 def refusing(sandbox):
@@ -42,14 +41,7 @@ def silent(sandbox):
     sandbox.network.skip(DROP_FROZEN + 1)
 
 
-each_outage = pytest.mark.parametrize(
-    "outage",
-    [
-        silent,
-        pytest.param(refusing, marks=pytest.mark.slow),
-        pytest.param(silent_but_still_connected, marks=pytest.mark.slow),
-    ],
-)
+each_outage = pytest.mark.parametrize("outage", [silent, refusing, silent_but_still_connected])
 
 
 def with_databases(make, names=NAMES):
@@ -99,6 +91,7 @@ def note_sync_requests(sandbox):
     return requested
 
 
+@pytest.mark.in_ci
 @each_outage
 def test_a_refill_ends_while_clients_write(make_sandbox, outage):
     sandbox, numbers = with_databases(make_sandbox, ["orders"]), itertools.count()
@@ -117,6 +110,7 @@ def test_a_refill_ends_while_clients_write(make_sandbox, outage):
     assert ask(sandbox, POD, "/_up")["status"] == "ok"
 
 
+@pytest.mark.in_ci
 @each_outage
 def test_a_restarted_pod_catches_up(make_sandbox, outage):
     sandbox = with_databases(make_sandbox)
@@ -129,6 +123,7 @@ def test_a_restarted_pod_catches_up(make_sandbox, outage):
     assert databases_behind(sandbox, paths) == []
 
 
+@pytest.mark.in_ci
 @each_outage
 def test_lost_pushes_are_repeated_for_every_database(make_sandbox, outage):
     sandbox = with_databases(make_sandbox)
@@ -152,14 +147,12 @@ def many_behind(make_sandbox, monkeypatch):
     return sandbox
 
 
-@pytest.mark.slow
 def test_requests_for_many_databases_extend_the_timeout(many_behind):
     requested = note_sync_requests(many_behind)
     run(many_behind, "--timeout=60s", pod=POD).expect(0)
     assert {*requested} == {*MANY_NAMES}
 
 
-@pytest.mark.slow
 def test_a_pod_that_does_not_wait_for_copies_stops_at_the_timeout(many_behind):
     requested = note_sync_requests(many_behind)
     ended = run(many_behind, "--timeout=100s", "--no-wait-for-copies", pod=POD)
@@ -167,6 +160,7 @@ def test_a_pod_that_does_not_wait_for_copies_stops_at_the_timeout(many_behind):
     assert 0 < len(requested) < len(MANY_NAMES)
 
 
+@pytest.mark.in_ci
 def test_abandoned_requests_without_an_effect_do_not_make_the_pod_ready(make_sandbox):
     sandbox = with_databases(make_sandbox)
     silent(sandbox)
@@ -175,7 +169,6 @@ def test_abandoned_requests_without_an_effect_do_not_make_the_pod_ready(make_san
     assert "sync_shards" in run(sandbox, "--timeout=60s", pod=POD).expect(4).step_kinds
 
 
-@pytest.mark.slow
 def test_an_error_of_sync_shards_is_still_reported(make_sandbox):
     sandbox = with_databases(make_sandbox)
     lose_pushes(sandbox)
@@ -188,7 +181,6 @@ def test_an_error_of_sync_shards_is_still_reported(make_sandbox):
     run(sandbox, "--timeout=10s", pod=POD).expect(4, "badarg")
 
 
-@pytest.mark.slow
 def test_couchdb_completes_abandoned_requests_beside_a_frozen_peer(real_sandbox):
     sandbox = with_databases(real_sandbox)
     paths, peer = shard_paths(sandbox), sandbox.nodes[PEER]
