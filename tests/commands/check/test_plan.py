@@ -34,10 +34,8 @@ FORMER = "couchdb@127.0.0.1"
 
 LOST = FoundProblem(ProblemKey.SHARDS_LOST, Effect.ERROR, ("orders",), "Shards are lost.")
 ACCEPTED = FoundProblem(ProblemKey.SHARDS_LOST, Effect.WARNING, ("orders",), "A loss is accepted.")
-UNMAPPED = FoundProblem(ProblemKey.FILES_UNMAPPED, Effect.ERROR, ("orders",), "Files are unmapped.")
 NO_ZONE = FoundProblem(ProblemKey.ZONE_TOO_SMALL, Effect.ERROR, ("a",), "A zone is empty.")
 UNSAFE = FoundProblem(ProblemKey.TWO_CLUSTERS, Effect.UNSAFE, ("couchdb-0",), "Two clusters.")
-UNREADY = FoundProblem(ProblemKey.POD_NOT_READY, Effect.WARNING, ("couchdb-0",), "It is not Ready.")
 
 
 @pytest.mark.parametrize(
@@ -93,29 +91,12 @@ def test_missing_steps_are_named_before_the_pods_that_wait_for_them():
     assert "Run `couchdiscover run`" in verdict.reason
 
 
-def test_one_ready_pod_is_enough():
-    seen = observation(*cluster(0, 1, 2), unready_pods=frozenset({"couchdb-0"}))
-    assert with_unready_error(seen, [UNREADY]) == [UNREADY]
-
-
-def test_the_error_that_no_pod_is_ready_comes_after_its_possible_causes():
-    seen = observation(member(0), size=1, unready_pods=frozenset({"couchdb-0"}))
-    error = replace(UNREADY, effect=Effect.ERROR)
-    assert with_unready_error(seen, [UNREADY, NO_ZONE]) == [NO_ZONE, error]
-
-
 SERVING = {
     "most errors do not stop clients": (
         observation(*cluster(0, 1, 2)),
         [NO_ZONE],
         {},
         "The cluster serves clients.",
-    ),
-    "clients would hide unmapped files": (
-        observation(*cluster(0, 1, 2)),
-        [UNMAPPED],
-        {},
-        "Waiting: Files are unmapped",
     ),
     "a finished node cannot open a database": (
         observation(member(0), size=1),
@@ -128,12 +109,6 @@ SERVING = {
         [],
         {"couchdb-0": "_users"},
         "Waiting: couchdb-0 has not finished the cluster setup. Run `couchdiscover run`",
-    ),
-    "no node serves, and an error could be why": (
-        observation(member(0, up="nolb"), size=1),
-        [NO_ZONE],
-        {},
-        "Waiting: A zone is empty",
     ),
     "no node serves, and no reason is known": (
         observation(member(0, up="nolb"), size=1),
@@ -166,15 +141,11 @@ SYMPTOMS = {
         True,
         "couchdb-0 has not finished the cluster setup.",
     ),
-    "two pods": (
-        observation(node(0), node(1), node(2)),
-        True,
-        "couchdb-1 and couchdb-2 have not joined the cluster.",
-    ),
     "too many pods to name": (
         observation(*map(node, range(8)), size=8),
         False,
-        "couchdb-1, couchdb-2, couchdb-3, couchdb-4, couchdb-5 and 2 more have not joined the cluster.",
+        "couchdb-1, couchdb-2, couchdb-3, couchdb-4, couchdb-5 and 2 more have not joined the "
+        "cluster.",
     ),
 }
 

@@ -48,7 +48,8 @@ ADVICE = {
     ),
     "without its hook, the empty pod would get requests": (
         observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,), has_hook=True),
-        f"Stop all clients. {AGAIN} with podManagementPolicy: Parallel and without the postStart hook. {JOB}",
+        f"Stop all clients. {AGAIN} with podManagementPolicy: Parallel and without the "
+        f"postStart hook. {JOB}",
     ),
     "a scale-down would remove the pod with the data": (
         observation(node(0), node(1, maps=[OLD_MAP], files=OLD_FILES), size=2, own_pod=0),

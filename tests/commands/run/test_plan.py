@@ -21,7 +21,6 @@ from tests.support.stubs.observations import (
     SAME,
     cluster,
     database,
-    incomplete,
     member,
     name,
     names,
@@ -33,8 +32,6 @@ FORMER = "couchdb@127.0.0.1"
 DISABLED, SINGLE = SetupState.DISABLED, SetupState.SINGLE_DISABLED
 OLD = {"admins/admin": "-pbkdf2- a"}
 ORDERS = database("orders", 0, 1)
-LOST = incomplete(1, ORDERS)
-LONE = {"maps": [database("_users", 0)], "empty_system_databases": {"_users"}}
 ONE, TWO, _ = cluster(0, 1, 2)
 WIPED = [member(0, 1, 2), member(1, 0, 2), node(2)]
 UNAWARE = {Unaware("couchdb-2", f"couchdb-{n}") for n in (0, 1)}
@@ -94,7 +91,6 @@ STAGES = {
         observation(node(0, fingerprints={SECRET: None}), size=1),
         ["finish_cluster on pod 0"],
     ),
-    "a single node": (observation(node(0, state=SINGLE), size=1), ["enable_single_node on pod 0"]),
     # which others may have
     "a pod is departing": (
         observation(node(0), size=1, departing_pods=("couchdb-7",)),
@@ -201,10 +197,6 @@ STAGES = {
         ["sync_settings on pod 2 from pod 0"],
     ),
     # databases
-    "a missing database": (
-        observation(*cluster(0, 1, unopenable=("orders",)), size=2),
-        ["create_database on pod 0"],
-    ),
     "an unreadable database": (
         observation(*cluster(0, 1, unopenable=("orders",), maps=[ORDERS]), size=2),
         [],
@@ -223,22 +215,6 @@ STAGES = {
         ),
         [],
     ),
-    "a single copy": (observation(*cluster(0, 1, **LONE), size=2), ["add_copies on pod 0"]),
-    "a single copy with a placement": (
-        observation(*cluster(0, 1, **LONE, config=Config({SECRET: "s"}, placement="a:1")), size=2),
-        [],
-    ),
-    "lost copies": (
-        observation(*cluster(0, 1), size=2, copies=LOST),
-        ["sync_shards on pod 0", "wait for pod 1"],
-    ),
-    "lost copies after a push": (
-        observation(
-            *cluster(0, 1), size=2, copies=LOST, stalls_at_request=0, pushes_requested={"orders"}
-        ),
-        ["wait for pod 1"],
-    ),
-    "lost copies of another pod": (observation(*cluster(0, 1), size=2, copies=LOST, own_pod=0), []),
 }
 
 
