@@ -23,11 +23,6 @@ from tests.support.setups.nodes import (
 from tests.support.waiting import wait_until
 
 
-def run_to_success(sandbox, pod=None):
-    ended = run(sandbox, pod=pod)
-    ended.expect(0)
-
-
 @pytest.mark.in_ci
 def test_simultaneous_runs_all_succeed_and_finish_through_one_node(real_sandbox):
     """The command runs in each of the three pods and in two Jobs at the same time."""
@@ -76,43 +71,39 @@ def test_a_disconnected_pod_does_not_become_ready(real_sandbox, tmp_path):
             assert isinstance(other, RealNode)
             other.send_signal(signal.SIGCONT)
         node.network.inetrc = known
-    ended = running.wait()
-    ended.expect(0)
+    running.wait().expect(0)
     assert read() == {200}
 
 
 def test_a_killed_run_is_completed_by_the_next_run(real_sandbox):
+    sandbox = real_sandbox(3)
     for seconds in (0.1, 0.3, 0.6, 1.0):
-        sandbox = real_sandbox(3)
         running = start(sandbox)
         time.sleep(seconds)
         running.kill()
         running.wait()
-        run_to_success(sandbox)
-        assert_ready(sandbox)
-        sandbox.close()
+    assert_ready(form_cluster(sandbox))
 
 
-@pytest.mark.parametrize("killed", [False, True])
-def test_volumes_in_another_namespace_are_adopted_without_partial_reads(real_sandbox, killed):
-    """Reads during the adoption fail or return all documents."""
+def test_volumes_in_another_namespace_are_adopted_without_partial_reads(real_sandbox):
+    """Reads fail or return all documents, during a killed adoption and during the next one."""
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     wait_until(lambda: has_equal_copies(sandbox, "orders"))
     documents = ask(sandbox, "couchdb-0", "/orders")["doc_count"]
     sandbox.rename(namespace="restored")
-    assert run(sandbox).code == 6
-    adopting, seen = start(sandbox, "adopt"), set()
-    while adopting.poll() is None:
-        for pod in sandbox.pods:
-            answer = send_request(sandbox, pod, "/orders/_all_docs?limit=0")
-            seen.add(answer.json().get("total_rows", answer.status_code))
-        if killed and "update_shard_maps" in adopting.read("err"):
-            adopting.kill()
-    assert seen <= {500, documents}
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox).expect(6)
+    for is_killed in (True, False):
+        adopting = start(sandbox, "adopt")
+        while adopting.poll() is None:
+            for pod in sandbox.pods:
+                answer = send_request(sandbox, pod, "/orders/_all_docs?limit=0")
+                assert answer.json().get("total_rows", answer.status_code) in (500, documents)
+            if is_killed and "update_shard_maps" in adopting.read("err"):
+                adopting.kill()
+    adopting.wait().expect(0)
     assert {ask(sandbox, pod, "/orders")["doc_count"] for pod in sandbox.pods} == {documents}
-    run_to_success(sandbox)
+    run(sandbox).expect(0)
 
 
 @pytest.mark.real
@@ -127,6 +118,6 @@ def test_documents_stay_readable_during_an_upgrade_pod_by_pod(make_sandbox):
     create_documents(sandbox, "couchdb-0", "orders")
     for pod in reversed(sandbox.pods):
         sandbox.upgrade(pod, new)
-        run_to_success(sandbox, pod)
+        run(sandbox, pod=pod).expect(0)
         assert all(send_request(sandbox, other, "/orders/d7").ok for other in sandbox.pods)
-    run_to_success(sandbox)
+    run(sandbox).expect(0)

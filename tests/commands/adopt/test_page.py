@@ -11,11 +11,12 @@ from couchdiscover_sandbox.testbed import AnyVolume
 from tests.support.manifests.examples import EXAMPLES, ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.shell import Shell
-from tests.support.running.runs import run, start
+from tests.support.running.runs import run
 from tests.support.setups.nodes import ask
+from tests.support.setups.real_moves import with_short_waits
 from tests.support.setups.scaling import assert_data_on, with_data
 
-pytestmark = [pytest.mark.slow, pytest.mark.moves]
+pytestmark = pytest.mark.slow
 
 PAGE = "docs/how-to/restore.md"
 CREATE_NAMESPACE = 'kubectl create namespace "${CLONE'
@@ -56,10 +57,7 @@ class Operator:
 
     def couchdiscover(self, *words):
         """Runs a command that must succeed."""
-        sandbox = self._sandbox
-        ended = start(sandbox, *words).wait(900) if sandbox.is_real else run(sandbox, *words)
-        ended.expect(0)
-        return ended
+        return run(self._sandbox, *words).expect(0)
 
     def _play_kubernetes(self, *words):
         sandbox = self._sandbox
@@ -82,14 +80,7 @@ class Operator:
                 self._run_job()
             case ["wait", *_] | [_, "copy", "wait" | "logs", *_]:
                 pass  # these commands only read
-            case ["label" | "set" | "config", *_] | [
-                _,
-                "copy",
-                "apply",
-                "-f",
-                "networkpolicy.yaml",
-                *_,
-            ]:
+            case ["label" | "set" | "config", *_] | [_, _, "apply", "-f", "networkpolicy.yaml", *_]:
                 pass
             case _:
                 pytest.fail(f"This test does not know: {' '.join(words)}")
@@ -109,11 +100,7 @@ class Operator:
             self.couchdiscover(*container["args"])
 
 
-@pytest.mark.runs(PAGE, "kubectl create -f", WITHOUT_HELM, "couchdiscover adopt -n")
-@pytest.mark.runs(PAGE, CREATE_NAMESPACE, CREATE_CLONE, WAIT_FOR_JOB)
-@pytest.mark.usefixtures("each_shell")
-def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real):
-    sandbox = with_data(newest_or_real, 3, ini={"chttpd_auth": {"iterations": "10"}})
+def restore_both_ways_after_scaling(sandbox):
     operator = Operator(sandbox)
     add_a_pod = "scale", "--replicas=4", "--no-rebalance", "--reuse-claims"
     operator.couchdiscover("scale", "--replicas=4")
@@ -130,3 +117,17 @@ def test_both_restores_after_a_scale_up_and_a_scale_down(newest_or_real):
     operator.follow(CREATE_NAMESPACE, CREATE_CLONE, WAIT_FOR_JOB)
     assert_data_on(sandbox, 3)
     assert operator.couchdiscover("check").json["application_databases"] == 1
+
+
+@pytest.mark.in_ci
+@pytest.mark.runs(PAGE, "kubectl create -f", WITHOUT_HELM, "couchdiscover adopt -n")
+@pytest.mark.runs(PAGE, CREATE_NAMESPACE, CREATE_CLONE, WAIT_FOR_JOB)
+@pytest.mark.usefixtures("each_shell")
+def test_both_restores_after_a_scale_up_and_a_scale_down(make_sandbox):
+    restore_both_ways_after_scaling(with_data(make_sandbox, 3))
+
+
+@pytest.mark.moves
+def test_both_restores_on_real_nodes(real_sandbox):
+    sandbox = with_data(real_sandbox, 3, ini={"chttpd_auth": {"iterations": "10"}})
+    restore_both_ways_after_scaling(with_short_waits(sandbox))

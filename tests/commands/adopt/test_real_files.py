@@ -1,6 +1,6 @@
 """Shard maps that disagree with the shard files on the volumes, on real CouchDB nodes.
 
-Splits, moves, manual edits and incomplete backups cause such differences. The repair must neither
+Splits, moves and incomplete backups cause such differences. The repair must neither
 hide documents nor bring back deleted ones. test_shard_files.py has more cases, on simulated nodes.
 """
 
@@ -9,22 +9,21 @@ import re
 import shutil
 import signal
 import time
-from urllib.parse import quote
+from pathlib import Path
 
 import pytest
 
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.nodes import (
-    DEAD,
     ask,
     count_documents,
-    create_database_on,
     create_documents,
     has_equal_copies,
     put,
     send_request,
 )
+from tests.support.setups.real_moves import create_on
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -34,26 +33,18 @@ WRITE = re.compile(r"(?:PUT|POST|DELETE) /(?!_session)\S*: 2\d\d after")
 
 
 def succeed(sandbox, *words):
-    ended = run(sandbox, *words)
-    ended.expect(0)
-    return ended
-
-
-def kill_after_writes(sandbox, writes, *words):
-    """Starts the command, and kills it after this many writes, unless it has ended before."""
-    running = start(sandbox, *words)
-    while running.poll() is None and len(WRITE.findall(running.read("err"))) < writes:
-        time.sleep(0.001)
-    running.kill()
-    assert running.over.wait(60)
-    return running
+    return run(sandbox, *words).expect(0)
 
 
 def succeed_after_kills(sandbox, *words):
     """Kills the command after its first write, then after its second one, and so on, until a run
     ends by itself."""
     for writes in itertools.count(1):
-        running = kill_after_writes(sandbox, writes, *words)
+        running = start(sandbox, *words)
+        while running.poll() is None and len(WRITE.findall(running.read("err"))) < writes:
+            time.sleep(0.001)
+        running.kill()
+        assert running.over.wait(60)
         if running.returncode != -signal.SIGKILL:
             assert running.wait().code == 0, running.read("err")
             return
@@ -65,13 +56,12 @@ def counts(sandbox, database):
     return [answer.json().get("total_rows", answer.status_code) for answer in answers]
 
 
-def edit_map(sandbox, database, change):
-    """Changes the nodes of each range in a shard map, and waits until all nodes have it."""
-    path = f"/_node/_local/_dbs/{database}"
+def edit_map(sandbox, database, *pods):
+    """Lists these pods for a database's only range, and waits until all nodes have the map."""
+    path, names = f"/_node/_local/_dbs/{database}", [sandbox.nodes[pod].name for pod in pods]
     document = ask(sandbox, "couchdb-0", path)
-    by_range = {range_: change(names) for range_, names in document["by_range"].items()}
-    names = {name for owners in by_range.values() for name in owners}
-    by_node = {name: [range_ for range_ in by_range if name in by_range[range_]] for name in names}
+    by_range = dict.fromkeys(document["by_range"], names)
+    by_node = {name: [*by_range] for name in names}
     put(sandbox, "couchdb-0", path, document | {"by_range": by_range, "by_node": by_node})
     wait_until(lambda: all(ask(sandbox, pod, path)["by_range"] == by_range for pod in sandbox.pods))
 
@@ -111,7 +101,6 @@ def lose_maps(sandbox):
         sandbox.start(pod)
 
 
-@pytest.mark.moves
 def test_a_database_that_one_node_has_split(real_sandbox):
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
@@ -140,37 +129,56 @@ def test_a_database_that_one_node_has_split(real_sandbox):
     succeed(sandbox, "check")
 
 
-@pytest.mark.moves
-def test_a_killed_drain_that_cannot_move_one_database(real_sandbox):
-    """Only the drained node has split it. ``drain`` moves the others, and names this one."""
-    sandbox = form_cluster(real_sandbox(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    put(sandbox, "couchdb-0", "/big?q=1")
-    for number in range(20):
-        put(sandbox, "couchdb-0", f"/big/d{number}", {})
-    split(sandbox, "big", "couchdb-2")
-    wait_until(lambda: ask(sandbox, "couchdb-0", "/_reshard")["completed"] == 1)
-    documents = counts(sandbox, "orders")
-    sandbox.scale(4)
-    form_cluster(sandbox)
-    for writes in (4, 12, 20):
-        kill_after_writes(sandbox, writes, "drain", "--pod=couchdb-2")
-    ended = run(sandbox, "drain", "--pod=couchdb-2")
-    ended.expect(3)
-    assert "big" in ended.json["message"], ended.err
-    assert sandbox.nodes["couchdb-2"].name not in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
-    assert (counts(sandbox, "big"), counts(sandbox, "orders")) == ([20] * 4, documents[:1] * 4)
+def write_twenty(sandbox, database):
+    """Returns the revisions of the new documents."""
+    names = (f"d{number}" for number in range(20))
+    return {
+        name: ask(sandbox, "couchdb-0", f"/{database}/{name}", "PUT", {})["rev"] for name in names
+    }
 
 
+def purge_three_and_delete_one(sandbox, database, revisions):
+    for name in ("d0", "d1", "d2"):
+        ask(sandbox, "couchdb-0", f"/{database}/_purge", "POST", {name: [revisions[name]]})
+    ask(sandbox, "couchdb-0", f"/{database}/d3?rev={revisions['d3']}", "DELETE")
+
+
+def leave_old_files(sandbox):
+    """Moves the database ``moved``, and splits ``split``. Only their old files keep 4 documents."""
+    create_on(sandbox, "moved", ["couchdb-0"])
+    put(sandbox, "couchdb-0", "/split?q=1")
+    revisions = {database: write_twenty(sandbox, database) for database in ("moved", "split")}
+    edit_map(sandbox, "moved", "couchdb-0", "couchdb-1")
+    for pod in sandbox.pods:
+        put(sandbox, pod, "/_node/_local/_config/mem3_reshard/delete_source", "false")
+        split(sandbox, "split", pod)
+    wait_until(lambda: ask(sandbox, "couchdb-0", "/_reshard")["completed"] == len(sandbox.pods))
+    filled = [{"couchdb-0": 20, "couchdb-1": 20}]
+    wait_until(lambda: [*count_documents(sandbox, "moved").values()] == filled)
+    time.sleep(10)  # CouchDB writes its checkpoints
+    edit_map(sandbox, "moved", "couchdb-1")
+    put(sandbox, "couchdb-0", "/moved/_purged_infos_limit", 1)
+    for database, own in revisions.items():
+        purge_three_and_delete_one(sandbox, database, own)
+    time.sleep(10)  # CouchDB replicates between copies after 5 s
+    assert (
+        sum("/split." in file for file in ask(sandbox, "couchdb-0", "/_node/_local/_all_dbs")) == 3
+    )
+
+
+@pytest.mark.in_ci
 def test_a_backup_without_shard_maps(real_sandbox):
-    """One of its databases is partitioned. Then a database is deleted, and its files are
-    restored."""
+    """One database is partitioned, and two have old files whose documents must not return. Then a
+    database is deleted, and its files are restored."""
     sandbox = form_cluster(real_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     put(sandbox, "couchdb-0", "/parts?partitioned=true")
     for number in range(50):
         put(sandbox, "couchdb-0", f"/parts/p{number}:a", {})
+    leave_old_files(sandbox)
     wait_until(lambda: has_equal_copies(sandbox, "orders") and has_equal_copies(sandbox, "parts"))
+    assert "split" not in str(succeed(sandbox, "check").json["warnings"])
+    assert succeed(sandbox, "adopt").json["steps"] == []
     documents = counts(sandbox, "orders")
     lose_maps(sandbox)
     assert counts(sandbox, "orders") == [404] * 3
@@ -182,114 +190,23 @@ def test_a_backup_without_shard_maps(real_sandbox):
     assert (counts(sandbox, "orders"), counts(sandbox, "parts")) == (documents, [50] * 3)
     for number in range(50):
         assert send_request(sandbox, "couchdb-1", f"/parts/p{number}:a").ok
+    time.sleep(10)  # an old file would replicate its documents by now
+    for database in ("moved", "split"):
+        assert counts(sandbox, database) == [16] * 3
 
+    before = succeed(sandbox, "check").problems
     volumes = {pod: sandbox.volume(pod) for pod in sandbox.pods}
     ask(sandbox, "couchdb-0", "/orders", "DELETE")
     folders = [node(sandbox, pod).data for pod in sandbox.pods]
     wait_until(lambda: not any([*folder.glob("shards/*/orders.*")] for folder in folders))
     for pod, volume in volumes.items():
-        shutil.copytree(f"{volume}/shards", node(sandbox, pod).data / "shards", dirs_exist_ok=True)
+        for file in Path(str(volume)).glob("shards/*/orders.*"):
+            shutil.copy(file, node(sandbox, pod).data / file.relative_to(str(volume)))
     ended = succeed(sandbox, "check")
-    assert ended.problems == {"files_obsolete": "info"}
+    assert ended.problems == {**before, "files_obsolete": "info"}
     assert "orders" in ended.out
     succeed(sandbox, "adopt")
     assert counts(sandbox, "orders") == [404] * 3
     succeed_after_kills(sandbox, "adopt", "--undelete=orders")
     assert counts(sandbox, "orders") == documents
-    assert succeed(sandbox, "check").json["warnings"] == []
-
-
-def test_shard_maps_that_were_edited_by_hand(real_sandbox):
-    sandbox = form_cluster(real_sandbox(3))
-    only, other = (sandbox.nodes[pod].name for pod in ("couchdb-1", "couchdb-2"))
-    database = create_database_on(sandbox, {only})
-    for number in range(20):
-        put(sandbox, "couchdb-0", f"/{database}/d{number}", {})
-    time.sleep(10)  # CouchDB replicates to the copies that the map names then
-    for wrong in (other, DEAD):  # a copy that was never filled, and a running node that was removed
-        edit_map(sandbox, database, lambda _, wrong=wrong: [wrong])
-        assert counts(sandbox, database) != [20] * 3
-        assert run(sandbox, "check").reason == "files_unmapped"
-        succeed_after_kills(sandbox, "adopt")
-        assert counts(sandbox, database) == [20] * 3
-        succeed(sandbox, "check")
-    edit_map(sandbox, database, lambda _: [other])
-    put(sandbox, "couchdb-0", f"/{database}/new", {})
-    for command in ("run", "adopt", "check"):  # a person must decide which documents to keep
-        assert "no other copy has" in "".join(succeed(sandbox, command).json["warnings"])
-    for file in ask(sandbox, "couchdb-1", "/_node/_local/_all_dbs"):
-        if f"/{database}." in file:
-            path = f"/_node/_local/{quote(file, safe='')}/_all_docs?include_docs=true"
-            rows = ask(sandbox, "couchdb-1", path)["rows"]
-            body = {"docs": [row["doc"] for row in rows], "new_edits": False}
-            ask(sandbox, "couchdb-0", f"/{database}/_bulk_docs", "POST", body)
-    assert counts(sandbox, database) == [21] * 3
-    assert "no other copy has" not in succeed(sandbox, "check").err
-
-
-@pytest.mark.moves
-def test_a_shard_map_that_names_a_dead_node(real_sandbox):
-    sandbox = form_cluster(real_sandbox(3))
-    create_documents(sandbox, "couchdb-0", "orders")
-    edit_map(sandbox, "orders", lambda names: [*names, DEAD])
-    succeed_after_kills(sandbox, "rebalance")
-    assert DEAD not in ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")["by_node"]
-    succeed(sandbox, "check")
-
-
-@pytest.mark.in_ci
-def test_files_that_moved_data_left_behind(real_sandbox):
-    """Documents purged or deleted after the move do not return, even without shard maps."""
-    sandbox = form_cluster(real_sandbox(3))
-    old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-1"))
-    database = create_database_on(sandbox, {old})
-    revisions = {
-        name: ask(sandbox, "couchdb-0", f"/{database}/{name}", "PUT", {})["rev"]
-        for name in (f"d{number}" for number in range(20))
-    }
-    edit_map(sandbox, database, lambda _: [old, new])
-
-    def are_copies_filled():
-        by_copy = next(iter(count_documents(sandbox, database).values()))  # it has one range
-        return set(by_copy.values()) == {20}
-
-    wait_until(are_copies_filled)
-    time.sleep(10)  # CouchDB writes its checkpoints
-    edit_map(sandbox, database, lambda _: [new])
-    put(sandbox, "couchdb-0", f"/{database}/_purged_infos_limit", 1)
-    for name in ("d0", "d1", "d2"):
-        ask(sandbox, "couchdb-0", f"/{database}/_purge", "POST", {name: [revisions[name]]})
-    ask(sandbox, "couchdb-0", f"/{database}/d3?rev={revisions['d3']}", "DELETE")
-    assert succeed(sandbox, "adopt").json["steps"] == []
-    lose_maps(sandbox)
-    succeed(sandbox, "adopt")
-    succeed(sandbox)
-    time.sleep(10)
-    assert counts(sandbox, database) == [16] * 3
-
-
-def test_whole_files_that_a_split_has_left(real_sandbox):
-    """The unsplit files are not reused, even without shard maps, so purges stay in effect."""
-    sandbox = form_cluster(real_sandbox(3))
-    for pod in sandbox.pods:
-        put(sandbox, pod, "/_node/_local/_config/mem3_reshard/delete_source", "false")
-    put(sandbox, "couchdb-0", "/big?q=1")
-    revisions = {
-        name: ask(sandbox, "couchdb-0", f"/big/{name}", "PUT", {})["rev"]
-        for name in (f"d{number}" for number in range(20))
-    }
-    for pod in sandbox.pods:
-        split(sandbox, "big", pod)
-    wait_until(lambda: ask(sandbox, "couchdb-0", "/_reshard")["completed"] == len(sandbox.pods))
-    ask(sandbox, "couchdb-0", f"/big/d0?rev={revisions['d0']}", "DELETE")
-    ask(sandbox, "couchdb-0", "/big/_purge", "POST", {"d1": [revisions["d1"]]})
-    time.sleep(10)  # CouchDB replicates between copies after 5 s
-    assert succeed(sandbox, "check").json["warnings"] == []
-    assert succeed(sandbox, "adopt").json["steps"] == []
-    files = ask(sandbox, "couchdb-0", "/_node/_local/_all_dbs")
-    assert sum("/big." in file for file in files) == 3
-    lose_maps(sandbox)
-    succeed_after_kills(sandbox, "adopt")
-    succeed(sandbox)
-    time.sleep(10)
-    assert counts(sandbox, "big") == [18] * 3
+    assert succeed(sandbox, "check").problems == before

@@ -4,13 +4,13 @@ Each database is one scenario, and all of them move in one run on real nodes.
 """
 
 import secrets
-import signal
 
 import pytest
 
-from tests.support.running.runs import form_cluster, start
+from tests.support.running.runs import form_cluster
 from tests.support.setups.documents import paths_by_pod
 from tests.support.setups.nodes import ask, put
+from tests.support.setups.real_moves import move, start_move, wait_for_kill
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.moves]
@@ -52,14 +52,10 @@ def test_busy_documents_keep_their_leaves_and_their_rows(real_sandbox):
             store(sandbox, name, fields, [root])
     paths = {name: dict(paths_by_pod(sandbox, name))[FIRST] for name in SCENARIOS}
 
-    def scale(patch=""):
-        patches = f"expect_short_requests {patch}"
-        return start(sandbox, "scale", "--replicas=3", TEST_PATCHES=patches).wait(600)
-
     def new_files():
         return {name: ask(sandbox, "couchdb-2", path)["uuid"] for name, path in paths.items()}
 
-    assert scale("die_when_filled").code == -signal.SIGKILL
+    wait_for_kill(sandbox, start_move(sandbox, "scale", "--replicas=3", patches="die_when_filled"))
     sandbox.network.sleep(10)  # the new copy replicates back 5 s after a change
     filled = new_files()
     for name, (_, updates, fields) in SCENARIOS.items():
@@ -71,7 +67,7 @@ def test_busy_documents_keep_their_leaves_and_their_rows(real_sandbox):
     put(sandbox, FIRST, "/validated/_design/owners", ONLY_OWNERS)
     for pod, path in paths_by_pod(sandbox, "updated"):  # a purge would now take its row away
         ask(sandbox, pod, f"{path}/_design/by/_view/all?limit=0")
-    scale().expect(0)
+    move(sandbox, "scale", "--replicas=3")
 
     assert {name for name, uuid in new_files().items() if uuid != filled[name]} <= BEGIN_AGAIN
     for name in SCENARIOS:

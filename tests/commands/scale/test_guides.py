@@ -16,6 +16,7 @@ from tests.support.pages.old_files import OldFile
 from tests.support.pages.pasting import paste
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import ask, assert_ready, put, send_request, stop_pods
+from tests.support.setups.real_moves import with_short_waits
 from tests.support.setups.scaling import put_claim
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
@@ -74,12 +75,7 @@ def files_on(sandbox, pod, database):
     return [path for path in ask(sandbox, pod, "/_node/_local/_all_dbs") if f"/{database}." in path]
 
 
-@pytest.mark.moves
-@pytest.mark.runs(GUIDE, UP, "couchdiscover rebalance")
-@pytest.mark.runs(GUIDE, DOWN, VERIFY)
-@pytest.mark.usefixtures("each_shell")
-def test_up_then_free_the_space_then_down(newest_or_real):
-    sandbox = with_large_orders(newest_or_real, 3)
+def scale_up_and_free_the_space(sandbox):
     run(sandbox, "scale", "--replicas=4", "--dry-run").expect(3)
     follow(sandbox, UP)
     put_claim(sandbox, "couchdb-3")
@@ -93,18 +89,8 @@ def test_up_then_free_the_space_then_down(newest_or_real):
     follow(sandbox, "couchdiscover rebalance")
     assert count_files() == 3 * 4
 
-    run(sandbox, "scale", "--replicas=3", "--dry-run").expect(3)
-    (scaled,) = follow(sandbox, DOWN).runs
-    assert "unused PVCs: data-couchdb-3." in scaled.last_line
-    follow(sandbox, VERIFY)
-    assert_has_orders(sandbox)
 
-
-@pytest.mark.moves
-@pytest.mark.runs(GUIDE, UNREAD)
-@pytest.mark.usefixtures("each_shell")
-def test_a_pod_is_removed_unread(newest_or_real):
-    sandbox = with_large_orders(newest_or_real, 4)
+def remove_a_pod_unread(sandbox):
     put(sandbox, FIRST, "/single?n=1&q=4")
     stop_pods(sandbox, "couchdb-3")
     (refused,) = follow(sandbox, UNREAD, code=3).runs
@@ -118,10 +104,38 @@ def test_a_pod_is_removed_unread(newest_or_real):
 
 
 @pytest.mark.moves
+def test_real_nodes_scale_up_free_the_space_and_lose_a_pod(real_sandbox):
+    sandbox = with_short_waits(with_large_orders(real_sandbox, 3))
+    scale_up_and_free_the_space(sandbox)
+    remove_a_pod_unread(sandbox)
+
+
+@pytest.mark.in_ci
+@pytest.mark.runs(GUIDE, UP, "couchdiscover rebalance")
+@pytest.mark.runs(GUIDE, DOWN, VERIFY)
+@pytest.mark.usefixtures("each_shell")
+def test_up_then_free_the_space_then_down(make_sandbox):
+    sandbox = with_large_orders(make_sandbox, 3)
+    scale_up_and_free_the_space(sandbox)
+    run(sandbox, "scale", "--replicas=3", "--dry-run").expect(3)
+    (scaled,) = follow(sandbox, DOWN).runs
+    assert "unused PVCs: data-couchdb-3." in scaled.last_line
+    follow(sandbox, VERIFY)
+    assert_has_orders(sandbox)
+
+
+@pytest.mark.in_ci
+@pytest.mark.runs(GUIDE, UNREAD)
+@pytest.mark.usefixtures("each_shell")
+def test_a_pod_is_removed_unread(make_sandbox):
+    remove_a_pod_unread(with_large_orders(make_sandbox, 4))
+
+
+@pytest.mark.in_ci
 @pytest.mark.runs(GUIDE, FEWER)
 @pytest.mark.usefixtures("each_shell")
-def test_fewer_nodes_than_copies(newest_or_real):
-    sandbox = with_large_orders(newest_or_real, 3)
+def test_fewer_nodes_than_copies(make_sandbox):
+    sandbox = with_large_orders(make_sandbox, 3)
     follow(sandbox, FEWER, code=6)
     assert sandbox.replicas == 3
     configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -130,11 +144,11 @@ def test_fewer_nodes_than_copies(newest_or_real):
     assert_has_orders(sandbox)
 
 
-@pytest.mark.moves
+@pytest.mark.in_ci
 @pytest.mark.runs(GUIDE, RENUMBER)
 @pytest.mark.usefixtures("each_shell")
-def test_number_pods_from_1(newest_or_real):
-    sandbox = with_large_orders(newest_or_real, 3)
+def test_number_pods_from_1(make_sandbox):
+    sandbox = with_large_orders(make_sandbox, 3)
     assert_stops(sandbox, RENUMBER)
     assert FIRST in sandbox.pods
     follow(sandbox, RENUMBER)

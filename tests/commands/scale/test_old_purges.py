@@ -1,9 +1,10 @@
 """Guards against moves that make real nodes miss a purge, repeat one, or replicate for ever.
 
 A document that is created again with the same content gets the same revision as before its purge,
-so a repeated purge removes it.
+so a repeated purge removes it. Each database is one scenario, and those of a test share its runs.
 """
 
+import re
 import signal
 
 import pytest
@@ -13,206 +14,211 @@ from tests.support.histories.moving import BEFORE_SHARD_FILE
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.remedies import Operator, json_values
-from tests.support.running.runs import form_cluster, run, start
+from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod
-from tests.support.setups.nodes import ask, put, send_request
+from tests.support.setups.nodes import ask, put, send_request, stop_pods
 from tests.support.setups.pod_exec import STDIN
+from tests.support.setups.real_moves import create_on, move, start_move, wait_for_kill
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.moves]
+pytestmark = pytest.mark.slow
 
 PAGE = "docs/how-to/moving-data.md"
-FIRST = "couchdb-0"
+FIRST, SECOND = "couchdb-0", "couchdb-1"
 KEPT = 600
 RETURNING = [f"returning-{number}" for number in range(20)]
 """The documents that are purged first, and later created again."""
+ALL = KEPT + len(RETURNING)
+
+TIMEOUT = "--timeout=60s"
+SEEDING = "seed_small_files"
 
 
-def create(sandbox, names, database="orders"):
+def numbered(kind, count):
+    return [f"{kind}-{number}" for number in range(count)]
+
+
+def create(sandbox, database, names):
     """Returns each new document's ID and revisions."""
     body = {"docs": [{"_id": name} for name in names]}
     rows = ask(sandbox, FIRST, f"/{database}/_bulk_docs", "POST", body)
     return [(row["id"], [row["rev"]]) for row in rows]
 
 
-def synchronize(sandbox):
+def synchronize(sandbox, *databases):
     """Waits for CouchDB's replications, the last of which begins 5 s after a change."""
-    ask(sandbox, FIRST, "/orders/_sync_shards", "POST")
+    for database in databases:
+        ask(sandbox, FIRST, f"/{database}/_sync_shards", "POST")
     sandbox.network.sleep(8)
 
 
-def purge(sandbox, documents, database="orders"):
+def purge(sandbox, database, documents):
     for batch in batches(documents, len(RETURNING)):
         ask(sandbox, FIRST, f"/{database}/_purge", "POST", dict(batch))
 
 
-def with_old_purges(sandbox, count=300, n=3):
-    """Forms a cluster whose copies will forget the purges of ``RETURNING`` when they compact.
-
-    ``count`` purges follow these. With None, nothing is purged at all.
-    """
-    put(form_cluster(sandbox), FIRST, f"/orders?q=1&n={min(n, len(sandbox.pods))}")
-    put(sandbox, FIRST, "/orders/_purged_infos_limit", 100)
-    create(sandbox, (f"kept-{number}" for number in range(KEPT)))
-    if count is None:
-        return sandbox
-    purged = create(sandbox, [*RETURNING, *(f"purged-{number}" for number in range(count))])
-    synchronize(sandbox)
-    purge(sandbox, purged)
-    synchronize(sandbox)
-    return sandbox
+def add_database(sandbox, database, pods, names):
+    """Creates a database that remembers 100 purges, and returns the documents with these names."""
+    create_on(sandbox, database, pods)
+    put(sandbox, FIRST, f"/{database}/_purged_infos_limit", 100)
+    create(sandbox, database, numbered("kept", KEPT))
+    return create(sandbox, database, names)
 
 
-def return_and_forget(sandbox, pods):
+def add_old_purges(sandbox, databases, pods):
+    """Creates databases whose copies will forget the purges of ``RETURNING`` when they compact."""
+    names = [*RETURNING, *numbered("purged", 300)]
+    documents = {database: add_database(sandbox, database, pods, names) for database in databases}
+    synchronize(sandbox, *databases)
+    for database in databases:
+        purge(sandbox, database, documents[database])
+    synchronize(sandbox, *databases)
+
+
+def add_many_purges(sandbox, database):
+    """Creates a database on the only node, which needs several batches for its purges alone."""
+    put(sandbox, FIRST, f"/{database}?q=1")
+    create(sandbox, database, numbered("kept", KEPT))
+    purge(sandbox, database, create(sandbox, database, numbered("purged", 2500)))
+
+
+def return_and_forget(sandbox, database, pods):
     """Creates the documents again, and lets the copies on these pods forget their purges."""
-    create(sandbox, RETURNING)
-    paths = dict(paths_by_pod(sandbox, "orders"))
+    create(sandbox, database, RETURNING)
+    paths = dict(paths_by_pod(sandbox, database))
     for pod in pods:
         ask(sandbox, pod, f"{paths[pod]}/_compact", "POST", {})
-    synchronize(sandbox)
+    wait_until(lambda: not any(ask(sandbox, pod, paths[pod])["compact_running"] for pod in pods))
 
 
-def move(sandbox, *words, patches=""):
-    patches = f"seed_small_files expect_short_requests {patches}"
-    return start(sandbox, *words, "--timeout=60s", TEST_PATCHES=patches)
-
-
-def scale(sandbox, replicas, patches=""):
-    return move(sandbox, "scale", f"--replicas={replicas}", "--copy-files", patches=patches)
-
-
-def count_documents(sandbox, database="orders"):
+def count_documents(sandbox, database):
     """Returns the number of documents in each mapped copy."""
     return [ask(sandbox, *copy)["doc_count"] for copy in paths_by_pod(sandbox, database)]
 
 
-def assert_returned(sandbox):
-    def has_all(pod, path):
-        return all(send_request(sandbox, pod, f"{path}/{name}").ok for name in RETURNING)
-
-    synchronize(sandbox)
-    copies = paths_by_pod(sandbox, "orders")
-    assert len(copies) == len(sandbox.pods)
-    wait_until(lambda: all(has_all(*copy) for copy in copies), 30, pause=1)
+def assert_returned(sandbox, databases, copies):
+    synchronize(sandbox, *databases)
+    counts = {database: count_documents(sandbox, database) for database in databases}
+    assert counts == {database: [ALL] * copies for database in databases}
     run(sandbox, "check", "--all-copies", "--wait").expect(0)
 
 
-@pytest.mark.parametrize("pod", [FIRST, "couchdb-1"])
-def test_only_one_copy_has_forgotten_purges(real_sandbox, pod):
-    sandbox = with_old_purges(real_sandbox(2))
-    return_and_forget(sandbox, [pod])
-    assert "its range has had purges" in scale(sandbox, 3).wait(300).expect(0).err
-    assert_returned(sandbox)
+def not_seeded(ended):
+    """Returns the databases whose files a run has refused to copy because of their purges."""
+    return set(re.findall(r"Cannot copy shards/\S+/(\S+)\.\d+, .* has had purges", ended.err))
 
 
+@pytest.mark.moves
+def test_only_one_copy_has_forgotten_purges_and_a_view_is_added_late(real_sandbox):
+    """One of the two seeded ranges of ``orders`` gets no write, not even the design document."""
+    sandbox = form_cluster(real_sandbox(2))
+    forgetting = {"forgotten-on-first": FIRST, "forgotten-on-second": SECOND}
+    add_old_purges(sandbox, forgetting, sandbox.pods)
+    for database, pod in forgetting.items():
+        return_and_forget(sandbox, database, [pod])
+    put(sandbox, FIRST, "/orders?q=2")
+    create(sandbox, "orders", numbered("kept", 4 * KEPT))
+    synchronize(sandbox, *forgetting)
+    words = "scale", "--replicas=3", "--copy-files", TIMEOUT
+    ended = move(sandbox, *words, patches=f"{SEEDING} add_a_view_late")
+    assert not_seeded(ended) == {*forgetting}
+    assert_returned(sandbox, forgetting, copies=3)
+    stop_pods(sandbox, FIRST, SECOND)
+    view = ask(sandbox, "couchdb-2", "/orders/_design/late/_view/all?update=false&limit=0")
+    assert view["total_rows"] == 4 * KEPT
+
+
+@pytest.mark.moves
 def test_the_source_has_forgotten_its_only_purge(real_sandbox):
     """On 3.5.2, the ``purge_seq`` of two copies falls back to 0, and the third sends it again."""
     sandbox = form_cluster(real_sandbox(4))
     put(sandbox, FIRST, "/orders?q=1&n=3")
-    create(sandbox, (f"kept-{number}" for number in range(KEPT)))
-    purged = create(sandbox, RETURNING[:1])
-    synchronize(sandbox)
-    purge(sandbox, purged)
-    synchronize(sandbox)
-    return_and_forget(sandbox, dict(paths_by_pod(sandbox, "orders")))
-    _, source = min((ask(sandbox, *c)["purge_seq"], c[0]) for c in paths_by_pod(sandbox, "orders"))
-    ended = move(sandbox, "drain", f"--pod={source}", "--copy-files").wait(300).expect(0)
-    assert "its range has had purges" in ended.err
-    synchronize(sandbox)
-    assert count_documents(sandbox) == [KEPT + len(RETURNING)] * 3
+    create(sandbox, "orders", numbered("kept", KEPT))
+    purged = create(sandbox, "orders", RETURNING[:1])
+    synchronize(sandbox, "orders")
+    purge(sandbox, "orders", purged)
+    synchronize(sandbox, "orders")
+    copies = paths_by_pod(sandbox, "orders")
+    return_and_forget(sandbox, "orders", dict(copies))
+    synchronize(sandbox, "orders")
+    _, source = min((ask(sandbox, pod, path)["purge_seq"], pod) for pod, path in copies)
+    ended = move(sandbox, "drain", f"--pod={source}", "--copy-files", TIMEOUT, patches=SEEDING)
+    assert not_seeded(ended) == {"orders"}
+    synchronize(sandbox, "orders")
+    assert count_documents(sandbox, "orders") == [ALL] * 3
 
 
-def test_the_first_purges_come_during_the_seed_and_are_forgotten(real_sandbox):
-    sandbox = with_old_purges(real_sandbox(1), count=None)
-    later = create(sandbox, (f"later-{number}" for number in range(150)))
+@pytest.mark.moves
+def test_purges_come_during_a_seed_and_after_a_killed_seed_beside_idle_databases(real_sandbox):
+    sandbox = form_cluster(real_sandbox(1))
+    seeded, idle = ("orders", "invoices"), numbered("idle", 4)
+    later = {name: add_database(sandbox, name, [FIRST], numbered("later", 150)) for name in seeded}
+    for database in idle:
+        add_many_purges(sandbox, database)
 
-    def purge_and_forget(_):
-        purge(sandbox, later)
-        return_and_forget(sandbox, [FIRST])
+    def purge_and_forget(database):
+        purge(sandbox, database, later[database])
+        return_and_forget(sandbox, database, [FIRST])
 
-    sandbox.api.exec.at(BEFORE_SHARD_FILE, STDIN, purge_and_forget)
-    assert "its range has had purges" in scale(sandbox, 2).wait(300).expect(0).err
-    assert_returned(sandbox)
-    assert count_documents(sandbox) == [KEPT + len(RETURNING)] * 2
-
-
-def test_many_purges_follow_a_killed_seed(real_sandbox):
-    sandbox = with_old_purges(real_sandbox(1), count=None)
-    later = create(sandbox, (f"later-{number}" for number in range(150)))
-    assert scale(sandbox, 2, "die_after_rename").wait(300).code == -signal.SIGKILL
-    purge(sandbox, later)
-    return_and_forget(sandbox, [FIRST])
-    scale(sandbox, 2).wait(300).expect(0)
-    assert count_documents(sandbox) == [KEPT + len(RETURNING)] * 2
+    words = "scale", "--replicas=2", "--copy-files", TIMEOUT
+    wait_for_kill(sandbox, start_move(sandbox, *words, patches=f"{SEEDING} die_after_rename"))
+    files = str(ask(sandbox, SECOND, "/_node/_local/_all_dbs"))
+    (killed,) = (database for database in seeded if f"/{database}." in files)
+    (other,) = {*seeded} - {killed}
+    purge_and_forget(killed)
+    sandbox.api.exec.at(BEFORE_SHARD_FILE, STDIN, lambda _: purge_and_forget(other))
+    assert not_seeded(move(sandbox, *words, patches=SEEDING)) == {*seeded, *idle}
+    assert_returned(sandbox, seeded, copies=2)
+    assert [count_documents(sandbox, database) for database in idle] == [[KEPT] * 2] * len(idle)
 
 
-def test_a_range_returns_to_a_file_with_purges_that_the_others_have_forgotten(real_sandbox):
-    """The old file lacks the documents that were created again, so it could not return them."""
-    sandbox = with_old_purges(real_sandbox(2), n=1)
-    ((first, _),) = paths_by_pod(sandbox, "orders")
-    (second,) = {*sandbox.pods} - {first}
-    drain = "drain", "--allow-one-copy"
+@pytest.mark.moves
+def test_an_old_file_repeats_no_purge_after_a_late_write_or_when_its_range_returns(real_sandbox):
+    sandbox = form_cluster(real_sandbox(2))
+    add_old_purges(sandbox, ["late", "returning"], [FIRST])
     configure(sandbox, sandbox.pods, "cluster/n", "1")
-    move(sandbox, *drain, f"--pod={first}").wait(300).expect(0)
-    run(sandbox, *drain, "--cancel").expect(0)
-    return_and_forget(sandbox, [second])
-    move(sandbox, *drain, f"--pod={second}").wait(300).expect(0)
-    assert count_documents(sandbox) == [KEPT + len(RETURNING)]
+    ((_, path),) = paths_by_pod(sandbox, "late")
+    drain = "drain", "--allow-one-copy", TIMEOUT
+    killed = start_move(sandbox, *drain, f"--pod={FIRST}", patches="die_after_the_edit")
+    wait_for_kill(sandbox, killed)
+    documents = create(sandbox, "late", RETURNING)
+    synchronize(sandbox, "late")
+    purge(sandbox, "late", documents)
+    synchronize(sandbox, "late")
+    create(sandbox, "late", RETURNING)
+    move(sandbox, *drain, f"--pod={FIRST}")
 
-
-def test_a_late_write_does_not_make_an_old_file_repeat_its_purges(real_sandbox):
-    sandbox = with_old_purges(real_sandbox(2), n=1)
-    configure(sandbox, sandbox.pods, "cluster/n", "1")
-    ((old, path),) = paths_by_pod(sandbox, "orders")
-    drain = "drain", "--allow-one-copy", f"--pod={old}"
-    assert move(sandbox, *drain, patches="die_after_the_edit").wait(300).code == -signal.SIGKILL
-    returning = create(sandbox, RETURNING)
-    synchronize(sandbox)
-    purge(sandbox, returning)
-    synchronize(sandbox)
-    create(sandbox, RETURNING)
-    move(sandbox, *drain).wait(300).expect(0)
-
-    ((new, _),) = paths_by_pod(sandbox, "orders")
     # The old file has a purge that the new copy is about to forget.
-    purge(sandbox, create(sandbox, (f"later-{number}" for number in range(150))))
-    ask(sandbox, new, f"{path}/_compact", "POST", {})
-    wait_until(lambda: not ask(sandbox, new, path)["compact_running"])
-    put(sandbox, old, f"{path}/late", {})
+    purge(sandbox, "late", create(sandbox, "late", numbered("later", 150)))
+    ask(sandbox, SECOND, f"{path}/_compact", "POST", {})
+    wait_until(lambda: not ask(sandbox, SECOND, path)["compact_running"])
+    put(sandbox, FIRST, f"{path}/late", {})
+    # The other old file lacks the documents that are created again, so it could not return them.
+    return_and_forget(sandbox, "returning", [SECOND])
     sandbox.network.sleep(15)  # it replicates after 5 s, unless 3.3 misses the forgotten purges
-    is_replicated = send_request(sandbox, new, f"{path}/late").ok
-    assert is_replicated or ask(sandbox, new, "/")["version"].startswith("3.3")
-    assert count_documents(sandbox) == [KEPT + len(RETURNING) + is_replicated]
+    is_replicated = send_request(sandbox, SECOND, f"{path}/late").ok
+    assert is_replicated or ask(sandbox, SECOND, "/")["version"].startswith("3.3")
+    assert count_documents(sandbox, "late") == [ALL + is_replicated]
+
+    ask(sandbox, FIRST, "/late", "DELETE")
+    move(sandbox, *drain, "--cancel")
+    move(sandbox, *drain, f"--pod={SECOND}")
+    assert count_documents(sandbox, "returning") == [ALL]
 
 
-def with_many_purges(sandbox, databases):
-    """Adds a node to a cluster whose databases need several batches for their purges alone."""
-    for name in databases:
-        put(form_cluster(sandbox), FIRST, f"/{name}?q=1")
-        create(sandbox, (f"kept-{number}" for number in range(KEPT)), name)
-        purge(sandbox, create(sandbox, (f"purged-{number}" for number in range(2500)), name), name)
-    return sandbox
-
-
-def test_several_idle_databases_with_many_purges_move_in_one_run(real_sandbox):
-    databases = "orders", "invoices", "customers", "articles"
-    sandbox = with_many_purges(real_sandbox(1), databases)
-    scale(sandbox, 2).wait(300).expect(0)
-    for name in databases:
-        assert count_documents(sandbox, name) == [KEPT] * 2
-
-
+@pytest.mark.moves
 def test_no_push_outlasts_an_interrupted_command(real_sandbox):
     """The push is slow, because it sends one document at a time."""
-    sandbox = with_many_purges(real_sandbox(1), ["orders"])
+    sandbox = form_cluster(real_sandbox(1))
+    add_many_purges(sandbox, "orders")
     ((_, path),) = paths_by_pod(sandbox, "orders")
     sandbox.scale(2)
     configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "2")
     configure(sandbox, sandbox.pods, "mem3/sync_delay", "600000")
     configure(sandbox, sandbox.pods, "mem3/sync_batch_size", "1")
-    moving = move(sandbox, "rebalance")
-    wait_until(lambda: send_request(sandbox, "couchdb-1", path).ok)
+    moving = start_move(sandbox, "rebalance", TIMEOUT)
+    wait_until(lambda: send_request(sandbox, SECOND, path).ok)
     moving.send_signal(signal.SIGTERM)
     moving.wait().expect(143)
     sandbox.network.sleep(5)
@@ -225,23 +231,10 @@ def test_rebuilding_a_view_returns_a_document_that_a_purge_has_hidden(real_sandb
     put(sandbox, FIRST, "/orders?q=1")
     design = {"views": {"by_date": {"map": "function (doc) { emit(doc._id, '\\n') }"}}}
     put(sandbox, FIRST, "/orders/_design/reports", design)
-    create(sandbox, RETURNING)
+    create(sandbox, "orders", RETURNING)
     view = "/orders/_design/reports/_view/by_date"
     assert ask(sandbox, FIRST, view)["total_rows"] == len(RETURNING)
-    purge(sandbox, [(RETURNING[0], [f"1-{'0' * 32}"])])  # like one that CouchDB repeats
+    purge(sandbox, "orders", [(RETURNING[0], [f"1-{'0' * 32}"])])  # like one that CouchDB repeats
     assert ask(sandbox, FIRST, view)["total_rows"] == len(RETURNING) - 1
     output = Operator(sandbox, tmp_path).type(block_of(ROOT / PAGE, "url="))
     assert json_values(output)[-1]["total_rows"] == len(RETURNING)
-
-
-@pytest.mark.parametrize("option", [(), ("--copy-files",)], ids=["plain", "seeded"])
-def test_a_view_that_is_added_during_a_move_is_built_in_each_range(real_sandbox, option):
-    """One of the two ranges gets no write, not even the design document."""
-    sandbox = form_cluster(real_sandbox(1))
-    put(sandbox, FIRST, "/orders?q=2")
-    create(sandbox, (f"kept-{number}" for number in range(4 * KEPT)))
-    moving = move(sandbox, "scale", "--replicas=2", *option, patches="add_a_view_late")
-    moving.wait(400).expect(0)
-    sandbox.stop(FIRST)
-    view = ask(sandbox, "couchdb-1", "/orders/_design/late/_view/all?update=false&limit=0")
-    assert view["total_rows"] == 4 * KEPT
