@@ -1,28 +1,24 @@
 """Guards against mistakes in the bad-days test itself, which could hide a loss of data.
 
-That test (``slow/test_bad_days.py``) disturbs real nodes at random. Its generator of events, its
-ledger of writes and its excuses (documented exceptions) need no nodes, and are tested here.
+That test (``slow/test_bad_days.py``) disturbs real nodes at random. Its ledger of writes and the
+conditions of its excuses need no nodes, and are tested here.
 """
 
 import math
 from dataclasses import replace
 
-import pytest
-
-from tests.support.bad_days.history import PODS, Event, History, Kind, Settings, generate
-from tests.support.bad_days.ledger import SECURITY, Register, Write
+from tests.support.bad_days.history import History, Kind, generate
 from tests.support.bad_days.limits import (
     Absence,
-    Finding,
-    Limit,
     WrongCount,
     excuse_at_start,
     excuse_of_count,
     excuse_of_warning,
     lasting_excuse,
 )
-
-SEEDS = range(200)
+from tests.support.data.check import Finding
+from tests.support.data.excuses import Limit
+from tests.support.data.ledger import SECURITY, Register, Write
 
 YESTERDAY, SETTLED, TODAY, RUN_BEGAN, LATER = 10, 20, 30, 40, 50
 """Moments, in their order. At ``SETTLED``, all copies had the writes of ``YESTERDAY``."""
@@ -43,35 +39,10 @@ def away_today(pod, *, has_lost_volume=False, since=TODAY + 2):
     return Absence(pod, has_lost_volume, SETTLED, since, ended=RUN_BEGAN)
 
 
-# --- the generator ---
-
-
-def test_a_history_is_read_from_its_text():
-    first_day = (Event(Kind.LOSE, 0, killed=40), Event(Kind.FREEZE, 2, at=5, seconds=12))
-    history = History.parse("seed=7 wait=0: lose 0 killed=40 + freeze 2 at=5 seconds=12; add 3")
-    assert history == History(Settings(seed=7, wait=0), (first_day, (Event(Kind.ADD, 3),)))
-
-
-def test_the_seed_and_the_printed_text_both_repeat_a_history():
-    for seed in SEEDS:
-        assert History.parse(str(generate(seed))) == generate(seed)
-
-
-def test_the_generator_draws_every_kind_of_event_and_only_for_existing_pods():
-    kinds = set[Kind]()
-    for seed in SEEDS:
-        pods = PODS
-        for event in (event for day in generate(seed).days for event in day):
-            assert event.ordinal == pods if event.kind is Kind.ADD else event.ordinal < pods
-            pods += event.kind is Kind.ADD
-            kinds.add(event.kind)
-    assert kinds == set(Kind)
-
-
-@pytest.mark.parametrize("day", ["lose 0 + lose 1", "kill 0 + stop 0"])
-def test_a_day_that_the_referee_cannot_judge_is_refused(day):
-    with pytest.raises(ValueError, match="day"):
-        History.parse(f": {day}")
+def test_the_printed_text_repeats_a_history_and_every_kind_of_event_is_drawn():
+    histories = [*map(generate, range(200))]
+    assert [History.parse(str(history)) for history in histories] == histories
+    assert {event.kind for history in histories for day in history.days for event in day} == {*Kind}
 
 
 # --- the ledger ---

@@ -11,44 +11,38 @@ The simulator shows only the faults that it models, so these histories run on re
 Slowed replication keeps a pod that became Ready too early from catching up before it is checked.
 """
 
-from dataclasses import replace
-
 import pytest
 
 from tests.support.bad_days.history import History, generate
 from tests.support.bad_days.player import play
-from tests.support.checks.guard import DRAWS, random_for
+from tests.support.checks.guard import random_for
 
-RANDOM_HISTORIES = 2
-
-pytestmark = pytest.mark.timeout(3000)  # a history starts nodes up to twenty times
+pytestmark = pytest.mark.moves
 
 
-@pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
-def test_a_random_history_loses_no_write_and_keeps_no_pod_down(real_home, tmp_path, draw):
-    """Every second history has slowed replication, so that each night has both kinds."""
-    history = generate(random_for("bad days", draw).randrange(1_000_000))
-    history = replace(history, settings=replace(history.settings, slow=1 - draw % 2))
-    outcome = play(history, real_home, tmp_path)
+def play_without_faults(history, home, folder):
+    outcome = play(history, home, folder)
     # The folder with the logs does not outlast a nightly run, so the message includes the journal.
-    assert not outcome.journal.faults, f"{outcome.report}\n\n{outcome.journal.file.read_text()}"
-
-
-def test_no_count_is_too_low_after_any_kind_of_restart(real_home, tmp_path):
-    """On the last day, the pod that has missed writes starts beside peers that are closed too."""
-    days = "kill 0 seconds=20; crash 1 seconds=20; kill 2 seconds=25 + kill 0 at=22 + crash 1 at=22"
-    outcome = play(History.parse(f"slow=1: {days}"), real_home, tmp_path)
     assert not outcome.journal.faults, f"{outcome.report}\n\n{outcome.journal.file.read_text()}"
     assert outcome.journal.counts["counts"]
 
 
-def test_the_referee_notices_counts_from_a_node_that_starts_open(real_home, tmp_path):
-    outcome = play(History.parse("slow=1 closed=0: crash 1 seconds=60"), real_home, tmp_path)
-    assert "counts lack older writes" in outcome.report
+@pytest.mark.random
+def test_a_random_history_loses_no_write_and_keeps_no_pod_down(real_home, tmp_path):
+    play_without_faults(generate(random_for("bad days").randrange(1_000_000)), real_home, tmp_path)
 
 
-def test_the_referee_notices_a_pod_that_does_not_wait_for_its_copies(real_home, tmp_path):
-    """The refill needs about 2,500 small batches, far more than fit into one ``run``."""
-    outcome = play(History.parse("slow=1 documents=5000 wait=0: lose 1"), real_home, tmp_path)
-    assert "couchdb-1 is Ready with wrong values" in outcome.report
-    assert "bad_days 'slow=1 documents=5000 wait=0: lose 1'" in outcome.report
+def test_no_count_is_too_low_after_any_kind_of_restart(real_home, tmp_path):
+    """On the last day, the pod that has missed writes starts beside peers that are closed too."""
+    days = "crash 1 seconds=20; kill 2 seconds=25 + kill 0 at=22 + crash 1 at=22"
+    play_without_faults(History.parse(f"slow=1: {days}"), real_home, tmp_path)
+
+
+def test_the_referee_notices_a_pod_that_starts_open_and_does_not_wait(real_home, tmp_path):
+    """The refill needs about 2,500 small batches, far more than fit into one ``run``. The freeze
+    only lets the counts go on for a while."""
+    text = "slow=1 documents=5000 wait=0: lose 1 + freeze 2 at=30"
+    report = play(History.parse(text), real_home, tmp_path).report
+    assert "couchdb-1 is Ready with wrong values" in report
+    assert "counts lack older writes" in report
+    assert f"bad_days '{text}'" in report

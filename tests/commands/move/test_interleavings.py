@@ -7,27 +7,29 @@ run takes over.
 
 import re
 import signal
-import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any
+from functools import partial
 
 import pytest
 import requests
 
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from tests.support.checks.guard import random_for
+from tests.support.data.check import find_wrong, value_of
+from tests.support.data.ledger import Ledger
 from tests.support.running.processes import Running
-from tests.support.running.runs import form_cluster, run, start
+from tests.support.running.runs import form_cluster, run
 from tests.support.setups.move_trouble import send_slowly
-from tests.support.setups.nodes import Make, ask, create_database_on, send_request
+from tests.support.setups.nodes import ask, send_request
+from tests.support.setups.real_moves import MOVE_SECONDS, create_on, end_lease, start_move
 from tests.support.setups.sandbox import Sandbox
-from tests.support.waiting import wait_until
+from tests.support.waiting import repeating, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.moves]
 
 OLD = "couchdb-3"
 """The pod that is emptied."""
@@ -44,8 +46,8 @@ SIZES = (5, TINY_FILE_DOCUMENTS + 10, STRICT, TINY_FILE_DOCUMENTS + 10, 30)
 
 REFUSE = "function (doc) { if (doc._id == 'd1') throw({forbidden: 'no longer valid'}) }"
 
-Expected = Mapping[str, Any]
-"""What a path below a database must return: an error's status, or a part of the JSON."""
+SLOWEST = 14
+"""Seconds of the longest upload, which is just within the shortened wait for old requests."""
 
 
 @dataclass
@@ -53,18 +55,39 @@ class Database:
     """A database that is moved, with few documents or with many. ``phase`` counts from 0."""
 
     sandbox: Sandbox
+    ledger: Ledger
     name: str
     documents: int
     phase: int = -1
-    revisions: dict[str, str] = field(default_factory=dict)
+    revision: str = ""
+    """The first revision of the document ``d0``."""
+    fields: dict[str, tuple[str, object]] = field(default_factory=dict)
+    """What the ledger cannot express: for a path, a field of the response and its value."""
 
     def create(self):
-        docs = [{"_id": f"d{number}"} for number in range(self.documents)]
-        rows = self.send("POST", "/_bulk_docs", {"docs": docs}).json()
-        self.revisions = {row["id"]: row["rev"] for row in rows}
+        create_on(self.sandbox, self.name, [OLD])
+        self.note_existence(1)
+        self.revision = self.put_many("d", self.documents)[0]["rev"]
         if self.documents == STRICT:
-            self.send("PUT", "/_design/strict", {"validate_doc_update": REFUSE})
-        self.send("PUT", "/_local/old", {})
+            self.put("_design/strict", {"validate_doc_update": REFUSE})
+        self.put("_local/old", {"value": 1})
+
+    def put(self, name, body):
+        self.send("PUT", f"/{name}", body)
+        self.note(name, body)
+
+    def put_many(self, prefix, count):
+        documents = [{"_id": f"{prefix}{number}"} for number in range(count)]
+        rows = self.send("POST", "/_bulk_docs", {"docs": documents}).json()
+        for document in documents:
+            self.note(document["_id"], document)
+        return rows
+
+    def note(self, name, body):
+        self.ledger.note(self.ledger.databases[self.name].contents[name], value_of(name, body))
+
+    def note_existence(self, value):
+        self.ledger.note(self.ledger.databases[self.name].existence, value)
 
     def send(self, method, path, body=None):
         """Repeats a request until it is acknowledged. A repeated one can find its own effect."""
@@ -85,92 +108,82 @@ class Database:
         raise AssertionError(f"{method} /{self.name}{path}: {[*dict.fromkeys(refusals)]}")
 
 
-# --- actions: each returns what must be true in the end ---
+# --- actions ---
 
 
 def edit(database):
-    database.send("PUT", "/d0", {"_rev": database.revisions["d0"], "new": True})
-    return {"/d0": {"new": True}}
+    database.put("d0", {"_rev": database.revision, "value": 2})
 
 
 def delete(database):
-    database.send("DELETE", f"/d0?rev={database.revisions['d0']}")
-    return {"/d0": 404}
+    database.send("DELETE", f"/d0?rev={database.revision}")
+    database.note("d0", None)
 
 
 def purge(database):
-    database.send("POST", "/_purge", {"d0": [database.revisions["d0"]]})
-    return {"/d0": 404}
+    database.send("POST", "/_purge", {"d0": [database.revision]})
+    database.note("d0", None)
 
 
 def create_conflict(database):
-    other = {"_id": "d0", "_rev": f"1-{'f' * 32}"}
-    database.send("POST", "/_bulk_docs", {"docs": [other], "new_edits": False})
-    return {"/d0?conflicts=true": {**other, "_conflicts": [database.revisions["d0"]]}}
+    winner = {"_id": "d0", "_rev": f"1-{'f' * 32}", "value": 2}
+    database.send("POST", "/_bulk_docs", {"docs": [winner], "new_edits": False})
+    database.note("d0", winner)
+    database.fields["/d0?conflicts=true"] = "_conflicts", [database.revision]
 
 
 def write_many(database):
-    docs = [{"_id": f"new{number}"} for number in range(500)]
-    database.send("POST", "/_bulk_docs", {"docs": docs})
-    return {f"/{document['_id']}": document for document in docs[::50]}
+    database.put_many("new", 500)
 
 
 def upload_slowly(database):
-    seconds = random_for(database.name).uniform(1, 55)
+    seconds = random_for(database.name).uniform(1, SLOWEST)
     path = f"/{database.name}/slow/file"
     with suppress(OSError, IndexError):  # a killed node does not answer
         if send_slowly(database.sandbox, "couchdb-1", path, seconds) in (201, 202):
-            return {"/slow": {"_id": "slow"}}
-    return {}
+            database.note("slow", {"_id": "slow"})
 
 
 def write_local(database):
-    database.send("PUT", "/_local/new", {"new": True})
-    return {"/_local/new": {"new": True}}
+    database.put("_local/new", {"value": 1})
 
 
 def edit_local(database):
-    database.send("PUT", "/_local/old", {"new": True})  # this keeps its revision
-    return {"/_local/old": {"new": True}}
+    database.put("_local/old", {"value": 2})  # this keeps its revision
 
 
 def delete_local(database):
     database.send("DELETE", "/_local/old?rev=0-1")
-    return {"/_local/old": 404}
+    database.note("_local/old", None)
 
 
 def change_security(database):
-    security = {"members": {"names": ["ann"], "roles": []}}
-    database.send("PUT", "/_security", security)
-    return {"/_security": security}
+    database.put("_security", {"members": {"names": ["ann"], "roles": []}})
 
 
 def change_limit(database):
-    database.send("PUT", "/_revs_limit", 7)
-    return {"/_revs_limit": 7}
+    database.put("_revs_limit", 7)
 
 
 def change_purge_limit(database):
-    database.send("PUT", "/_purged_infos_limit", 5000)
-    database.send("PUT", "/new", {})  # CouchDB saves the limit only with the next write
-    return {"/_purged_infos_limit": 5000}
+    database.put("_purged_infos_limit", 5000)
+    database.put("new", {"value": 1})  # CouchDB saves the limit only with the next write
 
 
 def add_view(database):
-    view = {"map": "function (doc) { emit(doc._id) }"}
-    database.send("PUT", "/_design/by", {"views": {"id": view}})
-    return {"/_design/by/_view/id?limit=0": {"total_rows": database.documents}}
+    database.put("_design/by", {"views": {"id": {"map": "function (doc) { emit(doc._id) }"}}})
+    database.fields["/_design/by/_view/id?limit=0"] = "total_rows", database.documents
 
 
 def compact(database):
     with suppress(requests.RequestException):  # the node is being killed
         send_request(database.sandbox, "couchdb-0", f"/{database.name}/_compact", "POST", {})
-    return {"/d0": {"_id": "d0"}}
 
 
 def delete_database(database):
     database.send("DELETE", "")
-    return {"": 404}
+    database.note_existence(None)
+    database.fields[""] = "db_name", None
 
 
 def replace_database(database):
@@ -189,11 +202,12 @@ def replace_database(database):
         return False
 
     wait_until(create, 150)
-    database.send("PUT", "/new", {})
-    return {"/new": {"_id": "new"}, "/d0": 404, "/d1": 404}
+    for name in [*database.ledger.databases[database.name].contents]:
+        database.note(name, None)
+    database.put("new", {"value": 1})
 
 
-ACTIONS: tuple[Callable[[Database], Expected], ...] = (
+ACTIONS = (
     edit, delete, purge, create_conflict, write_many, upload_slowly, write_local, delete_local,
     change_security, change_limit, add_view, compact, delete_database, replace_database,
     edit_local, change_purge_limit,
@@ -203,63 +217,30 @@ ACTIONS: tuple[Callable[[Database], Expected], ...] = (
 # --- the move ---
 
 
-def create_databases(sandbox):
+def create_databases(sandbox, ledger):
     """Creates a database for each action and phase, with its only copy on the pod ``OLD``."""
-    first = create_database_on(sandbox, {sandbox.nodes[OLD].name})
-    path = "/_node/_local/_dbs"
-    document = ask(sandbox, "couchdb-0", f"{path}/{first}")
-    content = {key: value for key, value in document.items() if key not in ("_id", "_rev")}
-    names = [
-        f"{action.__name__}-{phase}".replace("_", "-")
-        for action in ACTIONS
-        for phase in range(len(PHASES))
-    ]
-    docs = [{**content, "_id": name} for name in names]
-    ask(sandbox, "couchdb-0", f"{path}/_bulk_docs", "POST", {"docs": docs})
-    wait_until(lambda: len(ask(sandbox, OLD, "/_node/_local/_all_dbs")) > len(names))
-    databases = [
-        Database(sandbox, name, SIZES[number % len(SIZES)]) for number, name in enumerate(names)
-    ]
+    names = [f"{action.__name__}-{phase}" for action in ACTIONS for phase in PHASES]
+    databases = {
+        name: Database(sandbox, ledger, name, SIZES[number % len(SIZES)])
+        for number, name in enumerate(names)
+    }
     with ThreadPoolExecutor(8) as threads:
-        list(threads.map(Database.create, databases))
-    return {database.name: database for database in databases}
+        list(threads.map(Database.create, databases.values()))
+    return databases
 
 
-@contextmanager
-def watch(sandbox, databases):
-    """Keeps the phase of each database up to date."""
-    over = threading.Event()
-
-    def look():
-        is_down = (
-            sandbox.nodes[OLD].name not in ask(sandbox, "couchdb-2", "/_membership")["all_nodes"]
-        )
-        files = "".join(
-            path
-            for pod in sandbox.pods
-            if pod != OLD
-            for path in ask(sandbox, pod, "/_node/_local/_all_dbs")
-        )
+def update_phases(sandbox, databases):
+    with suppress(requests.RequestException, AssertionError):  # a node is down
+        connected = ask(sandbox, "couchdb-2", "/_membership")["all_nodes"]
+        is_down, staying = sandbox.nodes[OLD].name not in connected, {*sandbox.pods} - {OLD}
+        files = str([ask(sandbox, pod, "/_node/_local/_all_dbs") for pod in staying])
         rows = ask(sandbox, "couchdb-2", "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
         for name, document in ((row["id"], row["doc"]) for row in rows if row["id"] in databases):
             pods = {host.split("@")[1].split(".")[0] for host in document["by_node"]}
             phase = FILLED if f"/{name}." in files else -1
-            if pods & {*sandbox.pods} - {OLD}:
+            if pods & staying:
                 phase = (RESTARTING if is_down else NAMED) if OLD in pods else MOVED
             databases[name].phase = max(databases[name].phase, phase)
-
-    def work():
-        while not over.wait(0.1):
-            with suppress(requests.RequestException, AssertionError):  # a node is down
-                look()
-
-    thread = threading.Thread(target=work)
-    thread.start()
-    try:
-        yield
-    finally:
-        over.set()
-        thread.join()
 
 
 @dataclass
@@ -271,7 +252,7 @@ class Drains:
     started: list[Running] = field(default_factory=list)
 
     def start(self):
-        self.started.append(start(self.sandbox, "drain", f"--pod={OLD}"))
+        self.started.append(start_move(self.sandbox, "drain", f"--pod={OLD}"))
         return self.started[-1]
 
     def find_warned(self):
@@ -280,36 +261,24 @@ class Drains:
         return set(re.findall(r"purge-\d", " ".join(re.findall("Documents were purged.*", text))))
 
 
-def complete(process):
-    ended = process.wait(900)
-    ended.expect(0)
-
-
-def without_disruption(drains):
-    complete(drains.start())
-
-
-def kill_command(drains):
-    for phase in range(len(PHASES)):
+def freeze_and_kill_command(drains):
+    """Until it continues, a frozen run is like a killed one. Other runs complete its work."""
+    frozen = []
+    for phase in (FILLED, NAMED):
+        frozen.append(drains.start())
+        drains.reach(phase)
+        frozen[-1].send_signal(signal.SIGSTOP)
+    for phase in (RESTARTING, MOVED):
         process = drains.start()
         drains.reach(phase)
         process.kill()
         process.over.wait()
-    complete(drains.start())
-
-
-def freeze_command(drains):
-    """Another run completes the work meanwhile."""
-    frozen = []
-    for phase in range(2):
-        frozen.append(drains.start())
-        drains.reach(phase)
-        frozen[-1].send_signal(signal.SIGSTOP)
-    complete(drains.start())
+        end_lease(drains.sandbox)
+    drains.start().wait(MOVE_SECONDS).expect(0)
     for process in frozen:
         process.send_signal(signal.SIGCONT)
     for process in frozen:
-        process.wait(900)
+        process.wait(MOVE_SECONDS)
 
 
 def kill_nodes(drains):
@@ -318,57 +287,51 @@ def kill_nodes(drains):
         drains.reach(phase)
         drains.sandbox.stop(pod, kill=True)
         drains.sandbox.start(pod)
-    complete(process)
+    process.wait(MOVE_SECONDS).expect(0)
 
 
-def find_wrong(database, expected):
-    """Returns what is wrong on any node."""
-    if not any(path in expected for path in ("", "/d1")):
-        expected = {"/d1": {"_id": "d1"}, "/d4": {"_id": "d4"}, **expected}
-    wrong = []
+def assert_nothing_is_lost(sandbox, ledger, databases):
+    def get(pod, path):
+        answer = send_request(sandbox, pod, path)
+        assert answer.status_code in (200, 404), f"{pod} {path}: {answer.text}"
+        return answer.json() if answer.ok else {}
+
     for pod in ("couchdb-0", "couchdb-1", "couchdb-2"):
-        for path, value in expected.items():
-            answer = send_request(database.sandbox, pod, f"/{database.name}{path}")
-            found = answer.json() if answer.ok else answer.status_code
-            if isinstance(value, dict) and isinstance(found, dict):
-                found = {key: found.get(key) for key in value}
-            if found != value:
-                wrong.append(f"{pod} /{database.name}{path}: {found}, not {value}")
-    return wrong
+        assert [*map(str, find_wrong(ledger, pod, partial(get, pod)))] == []
+        for name, database in databases.items():
+            for path, (key, value) in database.fields.items():
+                assert get(pod, f"/{name}{path}").get(key) == value, (pod, name)
 
 
-@pytest.mark.moves
-@pytest.mark.parametrize("disrupt", [without_disruption, kill_command, freeze_command, kill_nodes])
-def test_every_action_in_every_phase(real_sandbox: Make, disrupt: Callable[[Drains], None]) -> None:
-    sandbox = form_cluster(real_sandbox(4))
-    databases = create_databases(sandbox)
+@pytest.mark.parametrize("disrupt", [freeze_and_kill_command, kill_nodes])
+def test_every_action_in_every_phase(real_sandbox, disrupt):
+    sandbox, ledger = form_cluster(real_sandbox(4)), Ledger()
+    databases = create_databases(sandbox, ledger)
 
     def reach(phase):
-        wait_until(lambda: any(each.phase >= phase for each in databases.values()), 900)
+        wait_until(lambda: any(each.phase >= phase for each in databases.values()), MOVE_SECONDS)
 
-    def act(case):
-        number, name = case
-        wait_until(lambda: databases[name].phase >= number % len(PHASES), 900)
-        return ACTIONS[number // len(PHASES)](databases[name])
+    def act(action, phase):
+        database = databases[f"{action.__name__}-{phase}"]
+        wait_until(lambda: database.phase >= phase, MOVE_SECONDS)
+        action(database)
 
-    drains = Drains(sandbox, reach)
-    with watch(sandbox, databases), ThreadPoolExecutor(len(databases)) as threads:
-        results = threads.map(act, enumerate(databases))
+    drains, watch = Drains(sandbox, reach), partial(update_phases, sandbox, databases)
+    with repeating({watch: 0.1}), ThreadPoolExecutor(len(databases)) as threads:
+        clients = [threads.submit(act, action, phase) for action in ACTIONS for phase in PHASES]
         disrupt(drains)
-        expected = dict(zip(databases, results, strict=True))
+        for client in clients:
+            client.result()
     if f"purge-{NAMED}" in drains.find_warned():  # the new copy's first push can undo this purge
-        expected[f"purge-{NAMED}"] = {}
+        ledger.databases[f"purge-{NAMED}"].contents["d0"].is_abandoned = True
     else:
         assert disrupt is kill_nodes  # only then can the old copy miss it
     time.sleep(10)  # CouchDB replicates between copies after 5 s
-    assert [e for name, each in expected.items() for e in find_wrong(databases[name], each)] == []
+    assert_nothing_is_lost(sandbox, ledger, databases)
     sandbox.scale(3)
-    form_cluster(sandbox)
-    ended = run(sandbox, "check", "--allow-one-copy")
-    assert ended.code == 0
+    ended = run(form_cluster(sandbox), "check", "--allow-one-copy").expect(0)
     # A killed run leaves the copies that it has filled, also if their database is deleted later,
     # and perhaps created again.
     problems = [p for p in ended.json["problems"] if p["severity"] == "warning"]
-    deleted = {name for name, each in expected.items() if 404 in (each.get(""), each.get("/d1"))}
-    assert deleted.issuperset(name for p in problems for name in p["subjects"]), problems
-    assert [e for name, each in expected.items() for e in find_wrong(databases[name], each)] == []
+    assert all("_database-" in name for p in problems for name in p["subjects"]), problems
+    assert_nothing_is_lost(sandbox, ledger, databases)

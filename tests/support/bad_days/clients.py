@@ -3,17 +3,15 @@
 import itertools
 import random
 import threading
-import time
 from collections.abc import Callable
 from typing import Any
 
-import requests
-
 from tests.support.bad_days.cluster import Cluster
 from tests.support.bad_days.journal import Journal
-from tests.support.bad_days.ledger import LOCAL, SECURITY, Ledger, Register, Value, Write
+from tests.support.data.client import Client, over_http
+from tests.support.data.ledger import LOCAL, SECURITY, Ledger, Register
 from tests.support.running.processes import MAX_SECONDS
-from tests.support.setups.nodes import USER, send_request
+from tests.support.setups.nodes import USER
 
 APPLICATION = ("orders", "events")
 """The databases that all clients share. Each client also creates and deletes its own."""
@@ -40,7 +38,7 @@ POPULAR = 40
 """Updates choose among this many documents of a database, so that some are updated repeatedly."""
 
 
-class Client:
+class Writer:
     """A client that changes only its own documents and databases, which begin with its name."""
 
     def __init__(
@@ -50,11 +48,14 @@ class Client:
         self._chance = random.Random(f"{seed} {name}")
         self._new_names = (f"{name}{number}" for number in itertools.count())
         self._pod, self._patience = "couchdb-0", MAX_SECONDS
+        self._status = 0
+        """The status of the last request."""
+        # A 409 is no fault here, because the only copies with the last revision can be down.
+        self._client = Client(ledger, self._send, fail=lambda _: journal.count("conflicts"))
 
     def install(self) -> None:
         """Creates the application's databases. Raises AssertionError if that fails."""
-        now = time.monotonic()
-        self._ledger.databases[USERS].existence.add(Write(1, now, acknowledged=now))
+        self._ledger.note(self._ledger.databases[USERS].existence, 1)
         for database in APPLICATION:
             self._create_database(database)
             assert self._ledger.databases[database].existence.exists, f"cannot create {database}"
@@ -103,24 +104,17 @@ class Client:
             self._create_database(next(self._new_names))
 
     def _create_database(self, name: str) -> None:
-        database = self._ledger.databases[name]
-        database.contents.clear()
-        status = self._write(database.existence, 1, "PUT", f"/{name}")
-        self._journal.say(f"a client creates {name} through {self._pod}: {status}")
-        if database.existence.exists:
-            self._write(database.contents[SECURITY], 1, "PUT", f"/{name}/{SECURITY}", MEMBERS)
+        if self._client.create(name):
+            self._client.set(name, SECURITY, MEMBERS)
 
     def _delete_database(self, name: str) -> None:
         """CouchDB responds with 202 while any member is down, which is the interesting case. So the
         client then checks for itself whether most nodes have deleted the shard map."""
-        register = self._ledger.databases[name].existence
-        status = self._write(register, None, "DELETE", f"/{name}")
-        self._journal.say(f"a client deletes {name} through {self._pod}: {status}")
-        if status == 202:
+        if not self._client.drop(name) and self._status == 202:
             path = f"/_node/_local/_dbs/{name}"
-            statuses = [self._send(pod, "GET", path)[0] for pod in self._cluster.serving]
+            statuses = [self._send("GET", path, None, pod)[0] for pod in self._cluster.serving]
             if statuses.count(404) > len(self._cluster.sandbox.pods) / 2:
-                self._acknowledge(register)
+                self._ledger.databases[name].existence.writes[-1].acknowledged = self._ledger.now()
 
     # --- documents ---
 
@@ -134,65 +128,30 @@ class Client:
         popular = [*self._own_documents(database, prefix)][:POPULAR]
         is_new = not popular or self._chance.random() < 0.3
         name = prefix + next(self._new_names) if is_new else self._chance.choice(popular)
-        register, path = self._ledger.databases[database].contents[name], f"/{database}/{name}"
         if not is_new and self._chance.random() < 0.3:
-            self._write(register, None, "DELETE", f"{path}?rev={register.revision}")
-            return
-        value = len(register.writes) + 1
-        body: dict[str, object] = {"value": value}
-        if not is_new:
-            body["_rev"] = register.revision
-        if database == USERS:
-            body |= {**USER, "name": name.removeprefix(prefix)}
-        self._write(register, value, "PUT", path, body)
+            self._client.delete(database, name)
+        elif database == USERS:
+            self._client.write(database, name, **USER | {"name": name.removeprefix(prefix)})
+        else:
+            self._client.write(database, name)
 
     def _write_batch(self, database: str, size: int) -> None:
-        contents = self._ledger.databases[database].contents
-        names = [*itertools.islice(self._new_names, size)]
-        for name in names:
-            contents[name].add(Write(1, time.monotonic()))
-        body = {"docs": [{"_id": name, "value": 1} for name in names]}
-        status, rows = self._send(self._pod, "POST", f"/{database}/_bulk_docs", body)
-        for row in rows if status == 201 else ():
-            if row.get("ok"):
-                self._acknowledge(contents[row["id"]], row["rev"])
+        self._client.write_batch(database, [*itertools.islice(self._new_names, size)])
 
     def _purge(self, database: str) -> None:
         """Purges a document that all copies have. Plain CouchDB often brings a newer document back,
         and excusing that would leave little to check."""
         own = self._own_documents(database)
         settled = [name for name in own if own[name].exists_since(self._ledger.settled)]
-        if not settled:
-            return
-        name = self._chance.choice(settled)
-        revisions = {name: [own[name].revision]}
-        own[name].add(Write(None, time.monotonic(), is_purge=True))
-        status, answer = self._send(self._pod, "POST", f"/{database}/_purge", revisions)
-        self._journal.say(f"a client purges /{database}/{name} through {self._pod}: {status}")
-        if status == 201 and answer["purged"] == revisions:
-            self._acknowledge(own[name])
-            self._journal.count("purges")
+        if settled:
+            name = self._chance.choice(settled)
+            self._journal.count("purges", self._client.purge(database, [name]))
+            self._journal.say(f"a client purges /{database}/{name}: {self._status}")
 
-    # --- requests ---
-
-    def _write(
-        self, register: Register, value: Value, method: str, path: str, body: object = None
-    ) -> int:
-        register.add(Write(value, time.monotonic()))
-        status, answer = self._send(self._pod, method, path, body)
-        if status in (200, 201):
-            self._acknowledge(register, answer.get("rev", ""))
-        return status
-
-    def _acknowledge(self, register: Register, revision: str = "") -> None:
-        register.revision = revision
-        register.writes[-1].acknowledged = time.monotonic()
-        self._journal.count("acknowledged writes")
-
-    def _send(self, pod: str, method: str, path: str, body: object = None) -> tuple[int, Any]:
-        """Returns the status and the body of the response, or status 0 if there was none."""
-        try:
-            response = send_request(self._cluster.sandbox, pod, path, method, body, self._patience)
-            return response.status_code, response.json()
-        except requests.RequestException:
-            return 0, None
+    def _send(self, method: str, path: str, body: object, pod: str = "") -> tuple[int, Any]:
+        send = over_http(self._cluster.sandbox, lambda: pod or self._pod, self._patience)
+        self._status, answer = send(method, path, body)
+        self._journal.count(f"requests with status {self._status}")
+        if path.count("/") == 1:  # it creates or deletes a database
+            self._journal.say(f"a client sends {method} {path} to {self._pod}: {self._status}")
+        return self._status, answer

@@ -24,8 +24,8 @@ from pathlib import Path
 from couchdiscover_sandbox.real import RealNode
 from tests.support.bad_days.history import Day, Event, Kind, Settings
 from tests.support.bad_days.journal import Journal
-from tests.support.bad_days.ledger import Ledger
 from tests.support.bad_days.limits import Absence
+from tests.support.data.ledger import Ledger
 from tests.support.running.processes import MAX_SECONDS, Result, check_output
 from tests.support.setups.sandbox import Sandbox
 from tests.support.waiting import wait_until
@@ -96,7 +96,7 @@ class Cluster:
 
     def install(self) -> None:
         """Starts all pods together, so that they form a cluster."""
-        self.sandbox.starts_closed = bool(self._settings.wait and self._settings.closed)
+        self.sandbox.starts_closed = bool(self._settings.wait)
         for pod in self.sandbox.existing.values():
             pod.initializing = True
         for started in [self._threads.submit(self._install, pod) for pod in self.sandbox.pods]:

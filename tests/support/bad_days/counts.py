@@ -15,8 +15,9 @@ import requests
 from tests.support.bad_days.clients import APPLICATION, PATIENCE_SECONDS
 from tests.support.bad_days.cluster import Cluster
 from tests.support.bad_days.journal import Journal
-from tests.support.bad_days.ledger import Ledger
-from tests.support.bad_days.limits import Finding, WrongCount, excuse_of_count
+from tests.support.bad_days.limits import WrongCount, excuse_of_count
+from tests.support.data.check import Finding
+from tests.support.data.ledger import Ledger
 from tests.support.setups.nodes import send_request
 
 GRACE_SECONDS = 10.0
@@ -89,8 +90,7 @@ class Counts:
         """Yields the documents that are missing, or that are listed after their deletion."""
         pods = self._cluster.sandbox.pods
         for name, register in self._ledger.databases[database].contents.copy().items():
-            is_purged = any(write.is_purge for write in register.writes)  # has limits of its own
-            if name.startswith("_") or is_purged:
+            if name.startswith("_") or register.was_purged:  # a purge has limits of its own
                 continue
             if (name in listed) not in {value is not None for value in register.allowed(moment)}:
                 found = 1 if name in listed else None

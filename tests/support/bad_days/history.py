@@ -87,9 +87,7 @@ class Settings:
     documents: int = 50
     """How many documents each of the application's databases has before the first day."""
     wait: int = 1
-    """0 plants a fault: the pods run with ``--no-wait-for-copies``, which is not excused."""
-    closed: int = 1
-    """0 plants a fault: CouchDB starts open, and nothing executes ``run`` after a crash."""
+    """0 plants a fault: CouchDB starts open, and the pods run with ``--no-wait-for-copies``."""
 
 
 @dataclass(frozen=True)

@@ -1,30 +1,16 @@
-"""The only excuses for a wrong value or a warning, and the conditions under which each applies."""
+"""The conditions under which a documented limit excuses a wrong value or a warning."""
 
 import math
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from enum import Enum, unique
 
-from tests.support.bad_days.ledger import LOCAL, SECURITY, Register, Value, Write
+from tests.support.data.check import Finding
+from tests.support.data.excuses import Limit
+from tests.support.data.ledger import LOCAL, SECURITY, Write
 
 QUORUM, COPIES = 2, 3
 """How many copies have a write when it is acknowledged, and how many have it in the end."""
-
-
-@unique
-class Limit(Enum):
-    """What couchdiscover does not promise. The value is an anchor in docs/reference/limits.md."""
-
-    PEERS_DOWN = "peers-down"
-    FROZEN = "frozen"
-    BUSY_DOCUMENT = "busy-document"
-    LOCAL_DOCUMENT_RETURNS = "local-document-returns"
-    SECURITY_RESET = "security-reset"
-    NEW_NODE_WITHOUT_DATA = "new-node-without-data"
-    PURGE_IS_LATE = "purge-is-late"
-    FILES_STAY = "files-stay"
-    PURGE_UNDONE = "purge-undone"
 
 
 @dataclass
@@ -47,42 +33,6 @@ class Absence:
     def could_miss(self, write: Write) -> bool:
         """Whether the pod could have missed a write, or have lost it before it was replicated."""
         return self.settled <= write.acknowledged and write.sent < self.ended
-
-
-@dataclass(frozen=True)
-class Finding:
-    """A value that the ledger does not allow."""
-
-    pod: str
-    database: str
-    name: str
-    """A document ID, ``SECURITY``, or "" for the existence of the database."""
-    found: Value
-    register: Register
-    moment: float
-    """The reader had to see all writes that were acknowledged before this moment."""
-    holders: Collection[str]
-    """The pods that store a copy of the value."""
-
-    @property
-    def due(self) -> Write | None:
-        """The write that the reader has missed."""
-        return self.register.due(self.moment)
-
-    @property
-    def written(self) -> float:
-        """When the missed write was acknowledged."""
-        return self.due.acknowledged if self.due else math.nan
-
-    @property
-    def is_document(self) -> bool:
-        """Whether the value is an ordinary document, which CouchDB replicates."""
-        return bool(self.name) and not self.name.startswith((LOCAL, SECURITY))
-
-    def __str__(self) -> str:
-        due = self.due
-        wanted = "purged" if due and due.is_purge else due and due.value
-        return f"/{self.database}/{self.name} on {self.pod} is {self.found} instead of {wanted}"
 
 
 @dataclass(frozen=True)

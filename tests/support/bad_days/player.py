@@ -9,13 +9,13 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.bad_days.clients import Client
+from tests.support.bad_days.clients import Writer
 from tests.support.bad_days.cluster import Cluster
 from tests.support.bad_days.counts import Counts
 from tests.support.bad_days.history import PODS, History
 from tests.support.bad_days.journal import Journal
-from tests.support.bad_days.ledger import Ledger
 from tests.support.bad_days.referee import Referee
+from tests.support.data.ledger import Ledger
 from tests.support.running.processes import REAL_PASSWORD
 from tests.support.setups.sandbox import Sandbox
 
@@ -74,7 +74,7 @@ def play(history: History, home: Path, folder: Path) -> Outcome:
 
 def _play_days(history: History, cluster: Cluster, ledger: Ledger, journal: Journal) -> None:
     referee = Referee(cluster, ledger, journal)
-    clients = [Client(name, history.settings.seed, cluster, ledger, journal) for name in CLIENTS]
+    clients = [Writer(name, history.settings.seed, cluster, ledger, journal) for name in CLIENTS]
     cluster.install()
     if journal.faults:
         return
@@ -98,7 +98,7 @@ def _play_days(history: History, cluster: Cluster, ledger: Ledger, journal: Jour
 
 
 @contextmanager
-def _working(clients: Sequence[Client | Counts]) -> Iterator[None]:
+def _working(clients: Sequence[Writer | Counts]) -> Iterator[None]:
     """Lets the clients work during the block. Raises the error of a client that has crashed."""
     stop = threading.Event()
     with ThreadPoolExecutor(len(clients)) as threads:

@@ -20,14 +20,10 @@ from tests.support.bad_days.clients import MEMBERS, USER_PREFIX, USERS
 from tests.support.bad_days.cluster import ATTEMPTS, Cluster, Start
 from tests.support.bad_days.history import PODS
 from tests.support.bad_days.journal import Journal
-from tests.support.bad_days.ledger import LOCAL, SECURITY, Ledger, Value
-from tests.support.bad_days.limits import (
-    Finding,
-    Limit,
-    excuse_at_start,
-    excuse_of_warning,
-    lasting_excuse,
-)
+from tests.support.bad_days.limits import excuse_at_start, excuse_of_warning, lasting_excuse
+from tests.support.data.check import Finding, compare, read_values, value_of
+from tests.support.data.excuses import Limit
+from tests.support.data.ledger import LOCAL, SECURITY, Ledger
 from tests.support.running.processes import MAX_SECONDS
 from tests.support.setups.nodes import USER, send_request
 
@@ -183,10 +179,9 @@ class Referee:
     def _in_files(self, pod: str, moment: float, extras: Sequence[str]) -> Iterator[Finding]:
         """Compares a pod's shard maps and documents, and the ``extras``: SECURITY and LOCAL."""
         maps = self._shard_maps(pod)
-        for name, database in self._ledger.databases.copy().items():
-            found = 1 if name in maps else None
-            if found not in database.existence.allowed(moment):
-                yield Finding(pod, name, "", found, database.existence, moment, self._sandbox.pods)
+        for name in self._ledger.databases.copy():
+            existence = {"": 1 if name in maps else None}
+            yield from compare(self._ledger, pod, name, existence, moment, self._sandbox.pods)
             for copy in self._copies(pod, maps[name]) if name in maps else ():
                 yield from self._compare(pod, name, copy, moment, extras)
 
@@ -201,23 +196,23 @@ class Referee:
     ) -> Iterator[Finding]:
         """Skips a database that a client has deleted since ``moment``, also during the read."""
         database = self._ledger.databases[name]
-        registers = {
-            key: register
-            for key, register in database.contents.copy().items()
+        keys = [
+            key
+            for key in database.contents.copy()
             if copy.stores(key) and (key.startswith(tuple(extras)) or not key.startswith("_"))
-        }
+        ]
         if not database.existence.exists_since(moment):
             return
         try:
-            values = self._values(pod, copy.path, registers)
+            values = read_values(partial(self._read, pod), copy.path, keys)
         except Unreadable:
             if database.existence.exists_since(moment):
                 raise
         if not database.existence.exists_since(moment):
             return
-        for key, register in registers.items():
-            if not register.is_abandoned and values.get(key) not in register.allowed(moment):
-                yield Finding(pod, name, key, values.get(key), register, moment, copy.holders)
+        if SECURITY in values and values[SECURITY] != value_of(SECURITY, MEMBERS):
+            values[SECURITY] = None  # the ledger does not know CouchDB's default
+        yield from compare(self._ledger, pod, name, values, moment, copy.holders)
 
     def _differing_copies(self) -> list[str]:
         """Returns the ranges whose copies differ, also in writes that were never acknowledged."""
@@ -246,19 +241,6 @@ class Referee:
                 first, last = (int(end, 16) for end in span.split("-"))
                 path = "/_node/_local/" + quote(f"shards/{span}/{file}", safe="")
                 yield Copy(path, range(first, last + 1), holders)
-
-    def _values(self, pod: str, path: str, names: Iterable[str]) -> dict[str, Value]:
-        """Reads all documents of a file or a database, and the other values among ``names``."""
-        rows = self._read(pod, f"{path}/_all_docs").get("rows", [])
-        values: dict[str, Value] = {
-            row["id"]: int(row["value"]["rev"].split("-")[0]) for row in rows
-        }
-        for name in names:
-            if name == SECURITY:
-                values[name] = 1 if self._read(pod, f"{path}/{name}") == MEMBERS else None
-            elif name.startswith(LOCAL):
-                values[name] = self._read(pod, f"{path}/{name}").get("value")
-        return values
 
     def _read(self, pod: str, path: str) -> Any:
         """Returns a response's body, or {} for status 404. Raises Unreadable for lasting errors."""

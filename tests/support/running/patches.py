@@ -131,17 +131,6 @@ def die_after_checkpoints() -> None:
 # --- planted faults ---
 
 
-def keep_uuid() -> None:
-    """Gives each copy the UUID of its source."""
-    copy = seeds._Seeder.copy
-
-    def copy_as_twin(self: seeds._Seeder) -> FileInfo:
-        self._uuid = self._before.uuid
-        return copy(self)
-
-    PROGRAM._Seeder.copy = copy_as_twin
-
-
 def claim_present_seq() -> None:
     """Takes the checkpoint from the source after the seed, instead of before it."""
     write = seeds._write_checkpoints

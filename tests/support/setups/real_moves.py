@@ -43,8 +43,7 @@ def wait_for_kill(sandbox: Sandbox, process: Running) -> None:
 
 def end_lease(sandbox: Sandbox) -> None:
     """Ends the lease of a run that no longer exists."""
-    for pod in sandbox.pods:
-        put(sandbox, pod, "/_node/_local/_config/couchdiscover/moving", "")
+    put(sandbox, sandbox.pods[0], "/_node/_local/_config/couchdiscover/moving", "")
 
 
 def create_on(sandbox: Sandbox, database: str, *pods_by_range: Sequence[str]) -> None:
