@@ -76,9 +76,10 @@ def test_a_drain_is_killed_around_the_edit_of_the_shard_map_and_the_copies_move_
     with history.busy():
         for kill in ("die_while_forgetting", "die_when_filled"):
             history.kill(*words, patches=kill)
-        history.sandbox.network.sleep(10)  # the new copy replicates back 5 s after a change
-        for database in (only, replicated):
-            database.clients.purge_newer_revisions()
+        changed = {database: database.clients.change_ten() for database in (only, replicated)}
+        history.sandbox.network.sleep(10)  # all copies, also the new one, replicate after 5 s
+        for database, names in changed.items():  # the new copy still has their first revisions
+            database.clients.write(database.clients.purge(names), value=1)
             database.disturb()
         for kill in ("die_before_the_edit", "die_after_the_edit"):
             history.kill(*words, patches=kill)

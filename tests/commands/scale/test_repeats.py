@@ -96,6 +96,7 @@ def test_the_way_back_after_a_scale_up_saves_late_writes_and_nothing_deleted(rea
 
     put(sandbox, FIRST, "/_users/org.couchdb.user:ann", ANN)
     put(sandbox, FIRST, "/notes")
+    ask(sandbox, FIRST, "/notes/_bulk_docs", "POST", {"docs": [{}] * 20})
     put(sandbox, FIRST, "/notes/_security", {"members": {"names": ["ann"]}})
     middle = add(sandbox, "middle")
     run(sandbox, *FIRST_HOOK).expect(0)  # Helm has stopped waiting, so the pod stays

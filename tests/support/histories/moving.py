@@ -75,6 +75,7 @@ class Clients:
         send = over_http(sandbox, lambda: random.choice(self.pods), 60)
         self._client, self._database = Client(Ledger(), send, self.faults.append), database
         self.documents = self._client.ledger.databases[database].contents
+        self._resolved = list[str]()
         self._since, self._numbers, self._writing = "0", itertools.count(), threading.RLock()
 
     def add(self, kind: str, count: int) -> None:
@@ -108,13 +109,13 @@ class Clients:
             chosen = [name for name in names if int(name.partition("-")[2]) % 3 == remainder]
             self.write(chosen, value=value)
 
-    def purge_newer_revisions(self) -> None:
-        """Changes documents, purges the result, and creates them again as they were at first."""
+    def change_ten(self) -> list[str]:
+        """Updates and deletes the last documents that can be purged, and returns their names."""
         with self._writing:
-            for fields in ({}, {"_deleted": True}):
-                names = self.live("purged")[:5]
-                self.write(names, **fields)
-                self.write(self.purge(names), value=1)
+            names = self.live("purged")[-10:]
+            self.write(names[:5])
+            self.write(names[5:], _deleted=True)
+            return names
 
     def add_conflicts(self, names: list[str]) -> None:
         documents = [{"_id": name, "_rev": CONFLICT} for name in names]
@@ -122,12 +123,15 @@ class Clients:
         self.conflicts.update(names)
 
     def purge_conflicts(self, count: int) -> None:
-        """Purges the losing revisions of some documents, and updates these."""
+        """Purges the losing revisions of some documents, and updates those of the previous call.
+
+        An immediate update can overtake the purge on a copy, which then brings the revision back.
+        """
         with self._writing:
-            names = self._certain(sorted(self.conflicts))[:count]
+            self.write(self._resolved)
+            names = self._resolved = self._certain(sorted(self.conflicts))[:count]
             if names and self._send("/_purge", {name: [CONFLICT] for name in names}):
                 self.conflicts.difference_update(names)
-                self.write(names)
             for name in self.conflicts.intersection(names):
                 self.documents[name].is_abandoned = True
 
@@ -214,6 +218,7 @@ class Database:
             names = [name for batch in early for name in clients.purge([*batch])]
             self.wait_for_checkpoints()
             clients.create_again(names)
+            clients.purge_conflicts(0)
             self.wait_for_checkpoints()
         self._read_views("by")
         for pod, path in self._copies()[1:] if self.has_purges else ():
@@ -249,7 +254,7 @@ class Database:
 
     def wait_for_checkpoints(self) -> None:
         """Waits until no replication is under way that could bring a purged document back."""
-        wait_until(lambda: not self._wrong_revisions(), pause=1)
+        assert self._lasting_wrong_revisions(SETTLING_SECONDS) == []
         self._synchronize()
 
         def backlog(pod: str) -> int:
@@ -266,9 +271,7 @@ class Database:
         """Returns what is wrong, once CouchDB has had time to replicate. Stop the clients first."""
         clients = self.clients
         self._synchronize()
-        with suppress(AssertionError):
-            wait_until(lambda: not self._wrong_revisions(), seconds, pause=2)
-        faults = [*self._wrong_revisions(), *clients.faults]
+        faults = [*self._lasting_wrong_revisions(seconds), *clients.faults]
         self._put_designs("again", f"{MAP} // another signature")
         old, new = self._read_views("by"), self._read_views("again")
         for copy in old:
@@ -292,6 +295,12 @@ class Database:
             ours = (row for row in rows if "couchdiscover" in str([row["id"], *row["doc"]]))
             found += (f"{row['id']} on {pod}" for row in ours)
         return found
+
+    def _lasting_wrong_revisions(self, seconds: float) -> list[str]:
+        deadline = time.monotonic() + seconds
+        while (faults := self._wrong_revisions()) and time.monotonic() < deadline:
+            time.sleep(2)
+        return faults
 
     def _wrong_revisions(self) -> list[str]:
         """Compares revisions instead of values, which would show no conflict and no tombstone."""
