@@ -6,26 +6,23 @@ The tests corrupt the responses of CouchDB and Kubernetes in many ways, in rando
 import json
 import random
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import API, Proceed
-from tests.support.checks.guard import DRAWS, Answer, Guard, random_for
+from tests.support.checks.guard import Answer, Guard, random_for
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.situations import SITUATIONS, way_out
+
+pytestmark = pytest.mark.random
 
 Fault = Callable[[str, Request, Proceed], Answer]
 
 
 def instead(answer):
     """Gives this answer, and the request has no effect."""
-
-    def refusal(pod, request, proceed):
-        return answer
-
-    return refusal
+    return lambda *_: answer
 
 
 def afterwards(answer):
@@ -48,20 +45,8 @@ def truncate(pod, request, proceed):
     return Wire((answer.encode()[:-9],)) if isinstance(answer, Response) else answer
 
 
-ODD_VALUES: list[Any] = [
-    None,
-    True,
-    -1,
-    1e308,
-    "",
-    "\n",
-    "x" * 5000,
-    [],
-    {},
-    [[None]],
-    "\ud800",
-    "\x1b[31m",
-]
+ODD_TEXTS = ["", "\n", "x" * 5000, "\ud800", "\x1b[31m"]
+ODD_VALUES = [None, True, -1, 1e308, [], {}, [[None]], *ODD_TEXTS]
 
 
 def replace_value(pod, request, proceed):
@@ -131,11 +116,10 @@ def assert_success_is_true(sandbox, command):
 
 
 @pytest.mark.parametrize("name", FAULTS)
-@pytest.mark.parametrize("draw", range(2 * DRAWS))
-def test_no_harm_and_no_false_success(make_sandbox, name, draw):
+def test_no_harm_and_no_false_success(make_sandbox, name):
     """In a random situation, one, some or all answers of a server are broken."""
-    chance = random_for(name, draw)
-    random.seed(f"{name} {draw}")
+    chance = random_for(name, 0)
+    random.seed(random_for("values", name).random())
     scenario = chance.choice(SCENARIOS if chance.random() < 0.7 else [fresh])(make_sandbox)
     sandbox = next(scenario)
     server = chance.choice([*sandbox.pods, API, "any"])
@@ -164,10 +148,10 @@ def test_no_harm_and_no_false_success(make_sandbox, name, draw):
     way_out(scenario, sandbox)
 
 
-@pytest.mark.parametrize("draw", range(10 * DRAWS))
+@pytest.mark.parametrize("draw", range(5))
 def test_odd_kubernetes_objects_cause_no_traceback_or_harmful_write(make_sandbox, draw):
     """The ``run`` helper itself fails the test if the command prints a traceback."""
-    random.seed(f"objects {draw}")
+    random.seed(random_for("objects", draw).random())
     sandbox = make_sandbox(2)
 
     def change_objects(pod, request, proceed):

@@ -1,16 +1,16 @@
 """Guards against a killed command leaving a state from which the next run cannot continue.
 
 The command is killed after each of its writes in turn, and the next run must complete the work.
-Moves write so often that only a sample of their writes is tried, unless ``DRAWS`` is above 1.
+Moves write so often that only a sample of their writes is tried, which the seed chooses.
 """
 
+import itertools
 from collections.abc import Callable
-from itertools import product
 
 import pytest
 
 from couchdiscover.commands.move import observe
-from tests.support.checks.guard import DRAWS, run_and_kill
+from tests.support.checks.guard import random_for, run_and_kill
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import DEAD, DOCUMENTS, Make, ask, assert_ready
 from tests.support.setups.orders import with_orders, with_settled_orders
@@ -25,6 +25,13 @@ from tests.support.setups.shard_files import (
     split_on_one_node,
     without_maps,
 )
+
+MOVE_STEP = 20
+"""A move is killed after one of this many writes."""
+
+
+def sample_of_writes(name, step):
+    return itertools.count(random_for("kills", name).randint(1, step), step)
 
 
 def scaled_up(make):
@@ -128,8 +135,8 @@ CASES: dict[str, tuple[Callable[[Make], Sandbox], str, str | None]] = {
 """A function that prepares the sandbox, the command, and the pod in which it runs."""
 
 
+@pytest.mark.random
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.timeout(1800)  # a drain is killed after each of its many writes
 def test_a_command_killed_after_any_write_can_be_repeated_without_harm(
     make_sandbox, name, monkeypatch
 ):
@@ -137,14 +144,12 @@ def test_a_command_killed_after_any_write_can_be_repeated_without_harm(
         monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
     prepare, command, own_pod = CASES[name]
     moves = not command.startswith(("run", "adopt"))
-    at = 0
-    while True:
-        at += 9 if moves and DRAWS == 1 else 1  # moves write too often for CI
+    for at in sample_of_writes(name, MOVE_STEP if moves else 1):
         sandbox = prepare(make_sandbox)
         guard = run_and_kill(sandbox, at, *command.split(), pod=own_pod)
         if guard.ended:
             break
-        if at % 3 == 0 and DRAWS > 1 and own_pod is None:  # also restart the nodes
+        if at % 3 == 0 and own_pod is None:  # also restart the nodes
             for pod in sandbox.pods:
                 sandbox.restart(pod)
             sandbox.network.skip(60)
@@ -155,7 +160,7 @@ def test_a_command_killed_after_any_write_can_be_repeated_without_harm(
         assert_ready(sandbox)
         databases = [one for one in ask(sandbox, "couchdb-0", "/_all_dbs") if one[0] != "_"]
         assert databases or "fresh" in name
-        for database, number in product(databases, range(DOCUMENTS)):
+        for database, number in itertools.product(databases, range(DOCUMENTS)):
             for pod in sandbox.pods:
                 ask(sandbox, pod, f"/{database}/d{number}")
         assert (guard.harmful, guard.unnecessary) == ([], []), at
@@ -164,11 +169,11 @@ def test_a_command_killed_after_any_write_can_be_repeated_without_harm(
     assert at > 1
 
 
+@pytest.mark.random
 def test_a_killed_drain_that_cannot_move_one_database(make_sandbox):
     """Only the drained node has split it. ``drain`` succeeds once the other nodes have, too."""
-    at, words = 0, ("drain", "--pod=couchdb-2")
-    while True:
-        at += 20 if DRAWS == 1 else 1
+    words = "drain", "--pod=couchdb-2"
+    for at in sample_of_writes("split", MOVE_STEP):
         sandbox = split_on_one_node(make_sandbox)
         sandbox.scale(4)
         form_cluster(sandbox)

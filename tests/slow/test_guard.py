@@ -5,11 +5,14 @@ If it accepted everything, the slow tests that rely on it would prove nothing.
 
 from typing import Any
 
+import pytest
 import requests
 
 from tests.support.checks.guard import UNNECESSARY, Guard
 from tests.support.running.runs import form_cluster
 from tests.support.setups.nodes import DEAD, ask, finish_setup, put
+
+pytestmark = pytest.mark.in_ci
 
 NODES, CONFIG, MAPS = (f"/_node/_local/{name}" for name in ("_nodes", "_config", "_dbs"))
 

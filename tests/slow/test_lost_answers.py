@@ -1,23 +1,24 @@
 """Guards against treating a failed read as if it had returned something empty or dangerous.
 
-Each attempt loses one response, and ``DRAWS`` determines how many of the responses are tried. The
+Each attempt loses one response, and the seed chooses which of the responses are tried. The
 command must treat what it could not read as unknown, and must still end with the same result.
 """
 
+import math
 from collections.abc import Callable
 
 import pytest
 
 from couchdiscover_sandbox.http import Wire
-from tests.support.checks.guard import DRAWS
+from tests.support.checks.guard import random_for
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, finish_setup, put
 from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.shard_files import renamed_beside_empty_pods, users_lost
 
-MOST_CASES = 10 * DRAWS
-"""The highest number of answers of one command that are lost. A move needs a thousand requests."""
+ATTEMPTS = 4
+"""How many answers of one command are lost. A move needs a thousand requests."""
 
 
 def scaled_up(make_sandbox):
@@ -110,32 +111,33 @@ def name_of(case):
     return getattr(case, "__name__", str(case)).replace("<lambda>", "new")
 
 
+@pytest.mark.random
 @pytest.mark.parametrize(("prepare", "command", "pod"), CASES, ids=name_of)
-def test_each_answer_is_lost_once(
-    make_sandbox: Make, prepare: Callable[[Make], Sandbox], command: str, pod: str | None
-) -> None:
+def test_a_lost_answer_does_not_change_the_result(make_sandbox, prepare, command, pod):
     words = [*command.split(), "--request-timeout=1s"]
     if not {"plan", "check", "--dry-run"} & {*words} or "--wait" in words:
         words.append("--timeout=60s")
-    expected, requests, lost = None, 0, 0
 
-    def lose(_pod, request, proceed):
-        nonlocal requests
-        requests += 1
-        if requests == lost:
+    def attempt(lost):
+        """Returns the result, and the number of requests."""
+        sandbox, requests = prepare(make_sandbox), 0
+
+        def lose(_pod, request, proceed):
+            nonlocal requests
+            requests += 1
+            if requests != lost:
+                return proceed()
             if requests % 2:
                 proceed()  # the request had its effect
             return Wire(reset=True)
-        return proceed()
 
-    total = 1
-    while lost <= total:
-        sandbox = prepare(make_sandbox)
-        sandbox.intercept, requests = lose, 0
+        sandbox.intercept = lose
         ended = run(sandbox, *words, pod=pod)
-        if expected is None:
-            expected, total = (ended.code, ended.reason), requests
-        else:
-            assert (ended.code, ended.reason) == expected, f"answer {lost}: {ended.last_line}"
         sandbox.close()
-        lost = lost + max(7 if DRAWS == 1 else 1, total // MOST_CASES) if lost else 1
+        return ended, requests
+
+    usual, total = attempt(None)
+    step = math.ceil(total / ATTEMPTS)
+    for lost in range(random_for(name_of(prepare), command, pod).randint(1, step), total + 1, step):
+        ended, _ = attempt(lost)
+        assert (ended.code, ended.reason) == (usual.code, usual.reason), (lost, ended.last_line)

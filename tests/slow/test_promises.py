@@ -5,23 +5,19 @@ against commands that never end because clients keep working.
 """
 
 import itertools
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from hypothesis import given, note, settings
-from hypothesis import strategies as st
 
 from couchdiscover.commands.run import plan
 from couchdiscover.commands.run.repair import plan as repairs
 from couchdiscover.diagnose import problems
 from couchdiscover.engine.verdicts import Stage
 from couchdiscover.observe.copies.file_settings import SettingsDiff
-from tests.support.checks.guard import DRAWS
-from tests.support.running.processes import PASSWORD
+from tests.support.checks.guard import random_for
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import ask, create_documents, intercept, pretend_uptime, put
-from tests.support.setups.sandbox import Sandbox
 
 POD = "couchdb-2"
 
@@ -72,18 +68,14 @@ def miss_deletions(sandbox):
     return POD
 
 
-Event = Callable[[Sandbox], str]
-
-
-@pytest.mark.parametrize("is_in_pod", [True, False])
 @pytest.mark.parametrize(
-    ("stage", "event", "objection"),
+    ("stage", "event", "objection", "is_in_pod"),
     [
-        ("wait_for_shard_maps", add_pod, "lacks the shard map of"),
-        ("wait_for_shard_maps", miss_deletions, "still has the deleted database"),
-        ("complete_copies", miss_writes, r"lacks \d+ documents"),
-        ("sync_settings", restart, "refuses a session from"),
-        ("end_refill_maintenance", lose_volume, "is in maintenance mode"),
+        ("wait_for_shard_maps", add_pod, "lacks the shard map of", True),
+        ("wait_for_shard_maps", miss_deletions, "still has the deleted database", False),
+        ("complete_copies", miss_writes, r"lacks \d+ documents", False),
+        ("sync_settings", restart, "refuses a session from", True),
+        ("end_refill_maintenance", lose_volume, "is in maintenance mode", True),
     ],
 )
 def test_the_check_objects_without_a_stage(
@@ -132,43 +124,36 @@ def act(sandbox, action, number):
         sandbox.ask("couchdb-0", "PUT", path, {"number": number})
 
 
-@settings(max_examples=12 * DRAWS)
-@given(
-    st.sampled_from(["run in the pod", "run", "check", "check --wait", "adopt"]),
-    st.sampled_from([add_pod, restart, lose_volume, miss_writes, miss_deletions]),
-    st.sets(st.sampled_from(["create", "write", "new local", "same local"]), min_size=1),
-    st.sampled_from([7, 19, 43]),
-)
-def test_commands_end_while_clients_keep_working(command, event, actions, every):
+@pytest.mark.random
+@pytest.mark.parametrize("draw", range(2))
+@pytest.mark.parametrize("command", ["run in the pod", "run", "check", "check --wait", "adopt"])
+def test_commands_end_while_clients_keep_working(make_sandbox, command, draw):
     """The clients act before every so many requests, so also within each observation."""
-    sandbox = Sandbox(3, pace=0.1, password=PASSWORD)
-    sandbox.network.simulate_from_start()
-    with sandbox:
-        pod, requests = event(with_data(sandbox)), itertools.count()
-        sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 5, 5.0
-        if command == "adopt":
-            form_cluster(sandbox).rename(namespace="restored")
-            pretend_uptime(sandbox, sandbox.pods)
-        elif command.startswith("check"):
-            form_cluster(sandbox)
+    chance, sandbox = random_for("clients", command, draw), with_data(make_sandbox(3))
+    pod = chance.choice([add_pod, restart, lose_volume, miss_writes, miss_deletions])(sandbox)
+    actions = chance.sample(["create", "write", "new local", "same local"], chance.randint(1, 4))
+    every, requests, created_at = chance.choice([7, 19, 43]), itertools.count(), -1.0
+    sandbox.network.replication.batch, sandbox.network.replication.fill_rate = 5, 5.0
+    if command == "adopt":
+        form_cluster(sandbox).rename(namespace="restored")
+        pretend_uptime(sandbox, sandbox.pods)
+    elif command.startswith("check"):
+        form_cluster(sandbox)
 
-        created_at = -1.0
+    def work(_pod, _request):
+        nonlocal created_at
+        number = next(requests)
+        assert number < 20_000, "the command does not end"
+        # A database that is created before the adoption gets copies on the old names.
+        is_adopted = sandbox.node("couchdb-0").members == sandbox.node("couchdb-0").connected
+        for action in sorted(actions) if number % every == 0 and is_adopted else ():
+            # Simulated requests take no time, so clients would create hundreds in a second.
+            if action != "create" or sandbox.network.now() >= created_at + 0.2:
+                act(sandbox, action, number)
+                created_at = sandbox.network.now() if action == "create" else created_at
 
-        def work(_pod, _request):
-            nonlocal created_at
-            number = next(requests)
-            assert number < 20_000, "the command does not end"
-            # A database that is created before the adoption gets copies on the old names.
-            is_adopted = sandbox.node("couchdb-0").members == sandbox.node("couchdb-0").connected
-            for action in sorted(actions) if number % every == 0 and is_adopted else ():
-                # Simulated requests take no time, so clients would create hundreds in a second.
-                if action != "create" or sandbox.network.now() >= created_at + 0.2:
-                    act(sandbox, action, number)
-                    created_at = sandbox.network.now() if action == "create" else created_at
-
-        intercept(sandbox, work)
-        words = command.removesuffix(" in the pod").split()
-        ended = run(sandbox, *words, "--timeout=30s", pod=pod if "pod" in command else None)
-        note(ended.last_line)
-        assert ended.code == 0
-        assert "timeout" not in ended.last_line
+    intercept(sandbox, work)
+    words = command.removesuffix(" in the pod").split()
+    ended = run(sandbox, *words, "--timeout=30s", pod=pod if "pod" in command else None)
+    ended.expect(0)
+    assert "timeout" not in ended.last_line

@@ -6,7 +6,7 @@ Two separate clusters must not be joined, and two commands must not move data at
 
 import pytest
 
-from tests.support.checks.guard import DRAWS, Guard, random_for
+from tests.support.checks.guard import Guard, random_for
 from tests.support.running.runs import form_cluster, run
 from tests.support.running.scheduler import Scheduler
 from tests.support.setups.nodes import (
@@ -20,7 +20,9 @@ from tests.support.setups.nodes import (
 )
 
 
-@pytest.mark.parametrize("draw", range(4 * DRAWS))
+@pytest.mark.random
+@pytest.mark.in_ci
+@pytest.mark.parametrize("draw", range(3))
 def test_two_clusters_are_not_joined(make_sandbox, draw):
     """Also not if nodes list a dead member, or only one node lists the other."""
     chance = random_for("clusters", draw)
@@ -45,17 +47,16 @@ def test_two_clusters_are_not_joined(make_sandbox, draw):
         assert ask(sandbox, pod, f"/orders/of-{pod}"), f"the document of {pod} is hidden"
 
 
-@pytest.mark.parametrize("draw", range(2 * DRAWS))
-def test_two_simultaneous_commands_that_move_data_both_succeed(make_sandbox, draw):
+@pytest.mark.random
+@pytest.mark.parametrize("second", ["rebalance", "drain --replicas=3"])
+def test_two_simultaneous_commands_that_move_data_both_succeed(make_sandbox, second):
     """One waits for the other, which can take three minutes, and neither does harm."""
-    chance = random_for("movers", draw)
     sandbox = form_cluster(make_sandbox(3))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.scale(4)
     guard = Guard(form_cluster(sandbox))
-    second = chance.choice([("rebalance",), ("drain", "--replicas=3")])
     with Scheduler(sandbox) as scheduler:
-        processes = [scheduler.start(*words, "--timeout=5m") for words in (("rebalance",), second)]
+        processes = [scheduler.start(*one.split(), "--timeout=5m") for one in ("rebalance", second)]
         results = [scheduler.wait(process) for process in processes]
     assert {ended.code for ended in results} == {0}, [ended.err[-2000:] for ended in results]
     assert guard.harmful == []

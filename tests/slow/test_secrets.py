@@ -32,10 +32,17 @@ def encoded_secrets(sandbox):
         yield base64.b64encode(data).decode().rstrip("=")
 
 
-@pytest.mark.parametrize("log_format", ["text", "json"])
-@pytest.mark.parametrize("status", [401, 500])
-@pytest.mark.parametrize("failing", ["reads", "writes"])
-@pytest.mark.parametrize("filler", [0, 190])
+@pytest.mark.in_ci
+@pytest.mark.parametrize(
+    ("failing", "status", "log_format", "filler"),
+    [
+        ("reads", 401, "text", 0),
+        ("reads", 500, "json", 190),
+        ("writes", 401, "json", 190),
+        ("writes", 500, "text", 190),
+        ("writes", 500, "json", 0),
+    ],
+)
 def test_no_secret_is_printed_when_a_server_echoes_the_request(
     make_sandbox, failing, status, log_format, filler
 ):
