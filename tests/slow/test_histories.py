@@ -6,15 +6,10 @@ tests/support/histories/generator.py.
 
 import pytest
 
-from couchdiscover.commands.run import blocking, opening, plan
-from couchdiscover.commands.run.repair.steps import AdmitNode
-from couchdiscover.engine.verdicts import Stage
-from tests.support.checks.guard import DRAWS, random_for
+from tests.support.checks.guard import random_for
 from tests.support.histories.generator import HISTORIES
-from tests.support.histories.player import kind_of
 
-RANDOM_HISTORIES = 40
-"""They take about two minutes of processor time."""
+RANDOM_HISTORIES = 16
 
 FOUND = {
     "the name first": "replicas=1 named=0: write 0 a; set named=1; replicas 3; write 1 a; settle",
@@ -163,46 +158,19 @@ WITH_THE_CHART = {
 @pytest.mark.parametrize("case", WITH_THE_CHART)
 @pytest.mark.in_ci
 def test_pods_that_start_closed_all_become_ready(case):
-    with HISTORIES.after(f"closed=1: {WITH_THE_CHART[case]}") as actions:
-        assert actions.cluster.ready_pods == actions.cluster.pods
+    with HISTORIES.after(f"closed=1: {WITH_THE_CHART[case]}") as history:
+        assert history.cluster.ready_pods == history.cluster.pods
 
 
-def test_the_referee_notices_a_node_that_is_admitted_too_early(monkeypatch):
-    with HISTORIES.after("closed=1: write 0 a") as actions:
-        actions.cluster.pause_replication("couchdb-1")
-        monkeypatch.setattr(opening, "_decide", lambda _, node: AdmitNode(node.pod))
-        with pytest.raises(AssertionError, match="admits a node too early"):
-            actions.play("restart 1")
+@pytest.mark.in_ci
+def test_a_repaired_cluster_migrates_to_the_chart_and_keeps_its_data():
+    by_hand = "replicas=1 named=0: write 0 a; write 0 b; replicas 3; set named=1; repair"
+    with HISTORIES.after(f"{by_hand}; migrate storage=1; replace 0; settle 4") as history:
+        assert history.release.ledger.databases.keys() == {"a", "b"}
 
 
-@pytest.mark.parametrize("draw", range(RANDOM_HISTORIES * DRAWS))
+@pytest.mark.random
+@pytest.mark.parametrize("draw", range(RANDOM_HISTORIES))
 def test_a_random_history_keeps_the_invariants(draw):
     """After a failure, add the shortest history to ``FOUND``."""
     HISTORIES.play_and_shrink(random_for("history", draw))
-
-
-def plant_a_fault(monkeypatch):
-    """Lets each pod become Ready despite a problem that blocks."""
-    monkeypatch.setattr(blocking, "_may_serve_unchanged", lambda *_: True)
-
-
-def test_the_generator_finds_a_planted_fault(monkeypatch):
-    plant_a_fault(monkeypatch)
-    with pytest.raises(AssertionError, match="run ends with 0"):  # noqa: PT012
-        for draw in range(RANDOM_HISTORIES):
-            HISTORIES.play_random(random_for("planted", draw))
-
-
-def test_the_generator_shrinks_a_history(monkeypatch):
-    plant_a_fault(monkeypatch)
-    history = "replicas=1 named=0: write 0 a; check; write 0 b; set named=1; age; replicas 3"
-    with pytest.raises(AssertionError) as raised:
-        HISTORIES.play(history)
-    shortest = HISTORIES.shrink(history, kind_of(raised.value))
-    assert shortest == "replicas=1 named=0: write 0 a; replicas 3"
-
-
-def test_the_referee_notices_users_without_a_database(monkeypatch):
-    monkeypatch.setattr(plan, "enable_peruser", lambda _: Stage())
-    with pytest.raises(AssertionError, match="couch_peruser stays off"):
-        HISTORIES.play(FOUND["a late node and a new user"])

@@ -4,8 +4,8 @@ It decides nothing: the history chooses what to write, and through which pod. Se
 share a client and a ledger, provided that no two of them write the same document.
 """
 
-from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import quote
 
@@ -90,7 +90,6 @@ class Client:
         """Like ``write`` for several documents in one request. ``_deleted=True`` deletes them."""
         contents = self.ledger.databases[database].contents
         bodies = [{"_id": name, **_body(contents[name], fields)} for name in names]
-        certain = {name for name in names if _excludes_conflicts(contents[name])}
         for name, body in zip(names, bodies, strict=True):
             contents[name].add(Write(value_of(name, body), self.ledger.now()))
         status, rows = self.send("POST", f"{path_of(database)}/_bulk_docs", {"docs": bodies})
@@ -98,7 +97,7 @@ class Client:
         acknowledged = list[bool]()
         for name in names:
             row = results.get(name, {})
-            if row.get("error") == "conflict" and name in certain:
+            if row.get("error") == "conflict" and _excludes_conflicts(contents[name]):
                 self.fail(f"{FALSE_CONFLICT}\n/{database}/{name}")
             acknowledged.append(self._conclude(contents[name], status if "ok" in row else 0, row))
         return all(acknowledged)
@@ -117,13 +116,14 @@ class Client:
         ]
         return all(acknowledged)
 
-    def wear_out(self, database: str, name: str, updates: int) -> bool:
+    def wear_out(self, database: str, name: str, values: Iterable[Value]) -> bool:
         """Updates a document so often that CouchDB forgets its present revision, and deletes it.
 
         A copy that has missed the updates then has a revision that CouchDB no longer recognizes as
         an ancestor of the deletion, so a replication from that copy brings the document back.
         """
-        is_updated = all(self.write(database, name) for _ in range(updates))
+        is_updated = all(self.write(database, name, value=value) for value in values)
+        self.ledger.databases[database].contents[name].is_worn = True
         return is_updated and self.delete(database, name)
 
     def _find(self, database: str, name: str) -> tuple[Register, str]:
@@ -133,10 +133,9 @@ class Client:
         self, register: Register, value: Value, method: str, path: str, body: object = None
     ) -> bool:
         name = path[1:].partition("?")[0].partition("/")[2]
-        is_certain = is_replicated(name) and _excludes_conflicts(register)
         register.add(Write(value, self.ledger.now()))
         status, answer = self.send(method, path, body)
-        if status == 409 and is_certain:
+        if status == 409 and is_replicated(name) and _excludes_conflicts(register):
             self.fail(f"{FALSE_CONFLICT}\n{method} {path}")
         return self._conclude(register, status, answer)
 
@@ -157,9 +156,10 @@ def _body(register: Register, fields: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _excludes_conflicts(register: Register) -> bool:
-    """Whether nothing could justify a 409 for the next write of a document.
+    """Whether nothing could justify a 409 for the last write of a document.
 
     A write without an answer could have changed the revision, and CouchDB could have undone a purge
     (``Limit.PURGE_UNDONE``).
     """
-    return register.is_certain and not register.was_purged
+    before = replace(register, writes=register.writes[:-1])
+    return before.is_certain and not before.was_purged

@@ -47,6 +47,8 @@ class Register:
     """The revision from the last acknowledged write."""
     is_abandoned: bool = False
     """Whether a documented limit can have changed the value, so that it is no longer judged."""
+    is_worn: bool = False
+    """Whether the document was deleted after more updates than ``_revs_limit`` keeps."""
 
     def add(self, write: Write) -> Write:
         """Records a write. Call it before sending the request, which a reader could overtake."""

@@ -7,7 +7,7 @@ example, ``write 0 a`` writes a document to database ``a`` through couchdb-0.
 A failing history is shrunk by leaving actions out, which can make a later action impossible. Such
 an action does nothing instead of failing.
 
-The actions also record which documented limitations (``limits.py``) the history has triggered, so
+The actions also record which documented limitations (``Limit``) the history has triggered, so
 that the referee can tell an expected failure from a bug. Finally, ``follow`` plays an operator who
 does what our messages advise, which tests that the advice works.
 """
@@ -19,9 +19,10 @@ from dataclasses import replace
 
 from couchdiscover_sandbox.couchdb.member import NO_NAME
 from tests.support.checks.guard import run_and_kill
+from tests.support.data.excuses import Limit
 from tests.support.histories.clients import Clients
 from tests.support.histories.cluster import PERUSER_SECONDS, Cluster, Template
-from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, Limit, said
+from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, said
 from tests.support.histories.player import parse_settings, pod_of
 from tests.support.histories.referee import Referee
 from tests.support.running.processes import Result
@@ -59,6 +60,8 @@ class Actions:
         self.referee = Referee(cluster, self.clients)
         self.limits = self.referee.limits
         self.limits.add(Limit.NEW_STATEFULSET)
+        self.is_repaired = False
+        """Whether the last action has led to a healthy cluster."""
         self._most_replicas = cluster.replicas
         self._is_old = False
         cluster.run_in_pod = self._run_in_pod
@@ -70,6 +73,7 @@ class Actions:
         """Performs an action, then lets Kubernetes react and a rollout replace at most one pod."""
         print(action)  # noqa: T201 - pytest shows this if the test fails
         verb, *words = action.split()
+        self.is_repaired = False
         getattr(self, verb)(*words)
         self._note_peruser()
         self.cluster.publish()
@@ -91,7 +95,7 @@ class Actions:
     def _write_meanwhile(self) -> None:
         """Writes a document while a pod is down, because applications do not pause for that."""
         for other in self.cluster.ready_pods[:1]:
-            self.clients.write(other, "a")
+            self.clients.write_new(other, "a")
 
     def _note_loss(self, pod: str) -> None:
         """Records the limits that apply if this pod's volume is about to be lost."""
@@ -146,7 +150,7 @@ class Actions:
             self.limits.add(Limit.TWO_CLUSTERS)
         reachable = {cluster.node(other).name for other in cluster.existing} - {NO_NAME}
         if not node.members <= {node.name, *reachable}:
-            self.limits.add(Limit.RENAMED_VOLUME)
+            self.limits.add(Limit.BEFORE_ADOPT)
 
     # --- the operator changes the StatefulSet ---
 
@@ -231,16 +235,16 @@ class Actions:
     def write(self, number: str, database: str) -> None:
         """Writes a document. Creates the database if it does not exist."""
         if (pod := pod_of(number)) in self.cluster.ready_pods:
-            if self.clients.ask(pod, "PUT", f"/{database}?q=1"):
+            if self.clients.through(pod).create(database, "q=1"):
                 self._note_creation(pod)
-            self.clients.write(pod, database)
+            self.clients.write_new(pod, database)
 
     def recreate(self, number: str, database: str, copies: str) -> None:
         """Deletes a database, and creates it again with this number of copies."""
         if (pod := pod_of(number)) in self.cluster.ready_pods:
             self.clients.delete(pod, database)
             self.cluster.network.skip(2)  # the names of its files contain the time in seconds
-            self.clients.ask(pod, "PUT", f"/{database}?q=1&n={copies}")
+            self.clients.through(pod).create(database, f"q=1&n={copies}")
             self._note_creation(pod)
 
     def user(self, number: str) -> None:
@@ -377,7 +381,7 @@ class Actions:
     def _created_after_restore(self, text: str) -> list[str]:
         """Returns the incomplete databases that a message says to delete."""
         match = re.search(r"missing from all volumes: (.*?)\. .*newer than the restore", text)
-        if not match or Limit.RENAMED_VOLUME not in self.limits or not self.cluster.ready_pods:
+        if not match or Limit.BEFORE_ADOPT not in self.limits or not self.cluster.ready_pods:
             return []
         return re.findall(r"[\w-]+", match[1])
 
@@ -451,6 +455,8 @@ class Actions:
             if result.code == 0 and self.cluster.ready_pods == self.cluster.pods:
                 self.referee.expect(self.check().code == 0, "check disagrees", result)
                 self.referee.judge_new_users(result)
+                self.referee.judge_writes(result)
+                self.is_repaired = True
                 return
             if not self.follow() and "Run the command again" not in said(result):
                 break

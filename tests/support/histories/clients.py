@@ -1,15 +1,17 @@
 """The simulated applications of a history, and the documents that they must be able to read.
 
-To detect hidden documents, the referee compares what the shard files on the volumes contain
+These clients can write to pods that are not one cluster yet, so the ledger only holds once the
+cluster is repaired. Until then, the referee compares what the shard files on the volumes contain
 (``stored``) with what a client can read through a pod (``served``). Like most real applications,
-these clients create a database if they do not find it (see ``Actions.write``).
+the clients create a database if they do not find it (see ``Actions.write``).
 
 The *expected* pods are those that the StatefulSet's replica count calls for.
 """
 
 import json
 from base64 import b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Any
 
 from couchdiscover_sandbox.couchdb import Volume
@@ -18,6 +20,9 @@ from couchdiscover_sandbox.couchdb.peruser import USER_PREFIX, database_of
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.checks.advice import Documents
+from tests.support.data.check import Finding, find_wrong, value_of
+from tests.support.data.client import Client
+from tests.support.data.ledger import Ledger
 from tests.support.histories.cluster import Cluster
 
 DATABASES = ("a", "b")
@@ -29,27 +34,35 @@ class Clients:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self.ledger = Ledger(cluster.network.now)
         self._deleted: Documents = set()
         self._count = 0
 
+    def through(self, pod: str) -> Client:
+        """Returns a client that writes through a pod, and records that in the ledger."""
+        return Client(self.ledger, partial(self._send, pod), trusts_status=True)
+
     def ask(self, pod: str, method: str, path: str, body: object = None) -> Any:
-        """Sends a request as the admin. Returns the response body, or None if the request
-        failed."""
+        """Sends a request as the admin. Returns the response body, or None after a failure."""
+        status, answer = self._send(pod, method, path, body)
+        return answer if status < 300 else None
+
+    def _send(self, pod: str, method: str, path: str, body: object) -> tuple[int, Any]:
         node = self._cluster.node(pod)
         password = next(word for word in PASSWORDS if verify(node.config.admins["admin"], word))
         login = b64encode(f"admin:{password}".encode()).decode()
         headers = {"authorization": f"Basic {login}", "content-type": "application/json"}
         answer = node.handle(Request.of(method, path, headers, json.dumps(body or {}).encode()))
-        return answer.body if isinstance(answer, Response) and answer.status < 300 else None
+        return (answer.status, answer.body) if isinstance(answer, Response) else (0, None)
 
     def new_name(self) -> str:
         """Returns a name that no document or user has yet."""
         self._count += 1
         return f"n{self._count}"
 
-    def write(self, pod: str, database: str) -> bool:
+    def write_new(self, pod: str, database: str) -> bool:
         """Writes a new document to an existing database. Returns whether that has succeeded."""
-        return self.ask(pod, "PUT", f"/{database}/{self.new_name()}") is not None
+        return self.through(pod).write(database, self.new_name())
 
     def add_user(self, pod: str) -> bool:
         """Creates a user. Returns whether this user then has a database."""
@@ -62,7 +75,7 @@ class Clients:
         """Deletes a database, and from then on ignores its documents, because a node that is down
         or cut off can keep the files."""
         documents = {document for document in self.stored() if document[0] == database}
-        if self.ask(pod, "DELETE", f"/{database}") is not None:
+        if self.through(pod).drop(database):
             self._deleted |= documents
 
     def delete_member(self, pod: str, name: str) -> None:
@@ -70,6 +83,24 @@ class Clients:
         path = f"/_node/_local/_nodes/{name}"
         if document := self.ask(pod, "GET", path):
             self.ask(pod, "DELETE", f"{path}?rev={document['_rev']}")
+
+    def find_wrong(self, pod: str) -> Iterator[Finding]:
+        """Compares a pod's responses with the ledger. It skips the databases that were ever
+        deleted, because a pod that has missed the deletion accepts writes to the old files."""
+        for finding in find_wrong(self.ledger, pod, lambda path: self.ask(pod, "GET", path) or {}):
+            if len(self.ledger.databases[finding.database].existence.writes) == 1:
+                yield finding
+
+    def take_stock(self) -> None:
+        """Begins the ledger anew with what the first pod returns, after an excused loss."""
+        ledger, get = self.ledger, partial(self.ask, "couchdb-0", "GET")
+        ledger.databases.clear()
+        for database in get("/_all_dbs"):
+            if not database.startswith(("_", "userdb-")):
+                written = ledger.databases[database]
+                ledger.note(written.existence, 1)
+                for row in get(f"/{database}/_all_docs?include_docs=true")["rows"]:
+                    ledger.note(written.contents[row["id"]], value_of(row["id"], row["doc"]))
 
     def served(self, pod: str) -> Documents:
         """Returns the documents that a client finds through a pod."""

@@ -1,39 +1,9 @@
-"""The documented limitations that can excuse a bad outcome of a random history.
-
-A random history can reach a state that couchdiscover cannot handle, such as the loss of a shard's
-last copy. Ignoring such cases ad hoc would hide bugs and leave users uninformed. So the only
-accepted excuses are those in ``Limit``, each of which names an anchor in docs/reference/limits.md.
-"""
+"""Recognizes the documented limitations in the output of a command."""
 
 from collections.abc import Collection
-from enum import Enum, unique
 
+from tests.support.data.excuses import Limit
 from tests.support.running.processes import Result
-
-
-@unique
-class Limit(Enum):
-    """A case in which couchdiscover promises less. The value is its anchor in limits.md."""
-
-    PEERS_DOWN = "peers-down"
-    NEW_STATEFULSET = "new-statefulset"
-    UNSEEN_CLUSTER = "unseen-cluster"
-    PASSED_OVER = "passed-over"
-    FIRST_POD_ALONE = "first-pod-alone"
-    TWO_CLUSTERS = "two-clusters"
-    RENAMED_VOLUME = "before-adopt"
-    NO_WAIT_FOR_COPIES = "no-wait-for-copies"
-    READY_WITH_A_WARNING = "ready-with-a-warning"
-    SINGLE_NODE_MEMBER = "single-node-member"
-    SINGLE_NODE_RENAMED = "single-node-renamed"
-    NEW_COOKIE = "new-cookie"
-    PARTITION = "partition"
-    LAST_COPY = "last-copy"
-    NEW_SECRET = "new-secret"
-    PERUSER_DISABLED = "peruser-disabled"
-    UNDRAINED = "undrained"
-    EDITED_MEMBERS = "edited-members"
-
 
 CAUSES_OF_TWO_CLUSTERS = {
     Limit.TWO_CLUSTERS,
@@ -49,7 +19,7 @@ WORDS = {
     Limit.FIRST_POD_ALONE: ["other pods could have a cluster"],
     Limit.PASSED_OVER: ["Ready outside this cluster"],
     Limit.TWO_CLUSTERS: ["could hide", "CouchDB ignores copies"],
-    Limit.RENAMED_VOLUME: ["databases readable"],
+    Limit.BEFORE_ADOPT: ["databases readable"],
     Limit.NO_WAIT_FOR_COPIES: ["not verified as complete"],
     Limit.READY_WITH_A_WARNING: ["Cannot open", "may miss doc", "cannot read shard files"],
     Limit.LAST_COPY: ["missing from all volumes"],

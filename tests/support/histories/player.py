@@ -82,19 +82,21 @@ class Player(Generic[AnyActions]):
             self.play(history)
             raise
 
-    def find_fault(self, history: str) -> str:
+    def _find_fault(self, history: str) -> str:
         """Returns the kind of the first fault in a history, "" if there is none."""
         try:
             self.play(history)
         except AssertionError as fault:
             return kind_of(fault)
+        except (AttributeError, TypeError):
+            pass  # without `migrate` or `storage=1`, some of the actions do not exist
         return ""
 
     def shrink(self, history: str, kind: str) -> str:
         """Removes actions and settings until removing any further one would lose this kind of
         fault."""
         for shorter in _without_one_part(history):
-            if self.find_fault(shorter) == kind:
+            if self._find_fault(shorter) == kind:
                 return self.shrink(shorter, kind)
         return history
 

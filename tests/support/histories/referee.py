@@ -6,7 +6,7 @@ clients could read before, or let peers read a restarted node too early (``admis
 exit code 0, the pods must also form one cluster that serves all stored documents, and an immediate
 second ``run`` must change nothing, unless the first one said that it left work undone.
 
-The documented limitations in ``limits.py`` are the exceptions. For example, a pod may become Ready
+The documented limitations in ``Limit`` are the exceptions. For example, a pod may become Ready
 without some documents if its output warns that it could not verify its copies.
 """
 
@@ -18,9 +18,10 @@ from unittest.mock import patch
 from tests.support.checks.admissions import Admissions
 from tests.support.checks.guard import Guard
 from tests.support.checks.promises import Promises
+from tests.support.data.excuses import Limit
 from tests.support.histories.clients import DATABASES, Clients
 from tests.support.histories.cluster import Cluster
-from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, WORDS, Limit, names, said
+from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, WORDS, names, said
 from tests.support.running.processes import Result
 from tests.support.running.runs import run
 
@@ -28,12 +29,15 @@ SEPARATE = (Limit.TWO_CLUSTERS, Limit.FIRST_POD_ALONE)
 """The limits under which the pods may have different databases."""
 
 UNREADABLE = (
-    Limit.RENAMED_VOLUME,
+    Limit.BEFORE_ADOPT,
     Limit.LAST_COPY,
     Limit.READY_WITH_A_WARNING,
     Limit.NO_WAIT_FOR_COPIES,
 )
 """The limits under which clients may be unable to read some documents."""
+
+LOSSES = {*CAUSES_OF_TWO_CLUSTERS, Limit.LAST_COPY, Limit.BEFORE_ADOPT}
+"""The limits under which a repaired cluster may lack acknowledged writes."""
 
 
 class Referee:
@@ -159,7 +163,7 @@ class Referee:
         has_all = databases >= {database for database, _ in stored}
         self.expect(has_all or self._may_lack_databases(result, pod, databases), "404", result)
         is_excused = names(result, UNREADABLE) or Limit.PARTITION in self.limits
-        if Limit.RENAMED_VOLUME in self.limits:  # a database can be on a name without a trace
+        if Limit.BEFORE_ADOPT in self.limits:  # a database can be on a name without a trace
             is_excused |= "Members do not answer" in said(result)
         promised = clients.available() if names(result, [Limit.PEERS_DOWN]) else stored
         lacking = promised - clients.served(pod)
@@ -167,7 +171,7 @@ class Referee:
 
     def _may_lack_databases(self, result: Result, pod: str, databases: set[str]) -> bool:
         has_data = bool(databases.intersection(DATABASES))
-        if names(result, [Limit.RENAMED_VOLUME]) and has_data:
+        if names(result, [Limit.BEFORE_ADOPT]) and has_data:
             return True
         return names(result, [Limit.PEERS_DOWN]) and bool(self._limit_while_down(pod, databases))
 
@@ -201,6 +205,12 @@ class Referee:
             members = self._clients.ask(pod, "GET", "/_membership")["cluster_nodes"]
             is_one_cluster = len(wanted & {*members}) == len(pods)
             self.expect(is_one_cluster, "separate nodes", result)
+
+    def judge_writes(self, result: Result) -> None:
+        """After a repair, checks that each pod returns all acknowledged writes."""
+        for pod in () if self.limits & LOSSES else self._cluster.pods:
+            wrong = [*map(str, self._clients.find_wrong(pod))]
+            self.expect(not wrong, "loses a write", result, detail=str(wrong))
 
     def judge_new_users(self, result: Result) -> None:
         """After a successful Job, checks that new users get a database if all pods are configured

@@ -1,11 +1,6 @@
-"""The faults that the scaling histories detect, and the documented limitations that they accept.
+"""The faults that the histories of a Helm release detect."""
 
-The histories avoid or tolerate some situations that couchdiscover cannot handle, such as a purge
-during a move. So that this hides nothing from users, each such exception is an ``Excuse`` that
-names a limit in docs/reference/limits.md, and the code that makes the exception refers to it.
-"""
-
-from enum import Enum, StrEnum, unique
+from enum import StrEnum
 
 
 class Fault(StrEnum):
@@ -42,38 +37,14 @@ class Fault(StrEnum):
     CHECK_DISAGREES = "check disagrees"
     IDLE_FAILS = "an idle upgrade fails"
     IDLE_WRITES = "an idle upgrade writes"
+    # after `volume`
+    DESTROYED = "a volume is destroyed without --delete"
+    DISAPPEARED = "a document is on no volume of a pod, although no plan said so"
+    NOT_REPLACED = "a pod is said to have a new volume, but has its old one"
+    NOT_ATTACHED = "a pod is said to have a volume, but has another one"
+    UNDECIDED = "a command that nothing disturbs neither succeeds nor refuses"
 
 
 def expect(is_true: object, fault: Fault, *details: object) -> None:
     """Raises AssertionError unless ``is_true``. The fault is the first line of its message."""
     assert is_true, "\n".join(map(str, [fault, *details]))
-
-
-@unique
-class Excuse(Enum):
-    """A situation that the histories avoid or accept. The value is its anchor in limits.md."""
-
-    PURGE_DURING_MOVE = "purge-undone"
-    WORN_WHILE_AWAY = "worn-while-away"
-    WORN_IN_A_FILL = "worn-in-a-fill"
-    READY_BEFORE_JOIN = "ready-before-join"
-    PEERS_DOWN = "peers-down"
-    SETTINGS_NOT_REPAIRED = "settings-not-repaired"
-    LIMIT_DURING_MOVE = "limit-during-move"
-    LIMIT_AT_THE_END = "limit-at-the-end"
-    EMPTY_COPIES_ANSWER = "empty-copies-answer"
-    LAST_COPY = "last-copy"
-    ONE_VOLUME = "status-202"
-    REMOVED_UNREAD = "removed-unread"
-    LAST_WRITES_RETURN = "last-writes-return"
-    STAYS_DRAINED = "stays-drained"
-    NO_REBALANCE = "no-rebalance"
-    UNEVEN = "uneven"
-    BLOCKED_SHARE = "blocked-share"
-    NEWLY_BLOCKING = "newly-blocking"
-    BEFORE_ADOPTION = "before-adopt"
-    ZONES_AFTER_ADOPT = "zones-after-adopt"
-    PARTIAL_COPY = "partial-copy"
-    NEWER_PVC = "newer-pvc"
-    OLD_SHARE_RECORD = "old-share-record"
-    UNFINISHED_REFILL = "unfinished-refill"

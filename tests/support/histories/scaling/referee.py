@@ -10,7 +10,7 @@ from tests.support.histories.scaling.release import Release
 
 SMALLEST_SHARE = 0.4
 """The fraction of its zone's average number of copies that a new pod must at least store. It is
-below 1 because the placement need not be perfectly even (``Excuse.UNEVEN``)."""
+below 1 because the placement need not be perfectly even (``Limit.UNEVEN``)."""
 
 
 def judge_ready_pods(cluster: Release) -> None:

@@ -7,7 +7,7 @@ ancestor of the deletion, so any replication between that file and a copy brings
 A move must remove such a revision before it continues to fill the file, or lists it in the shard
 map. But it cannot help if CouchDB is already replicating the file, or may do so at any time because
 a shard map lists it, if only that on the PVC of a removed pod. Only these cases are excused
-(``Excuse.WORN_IN_A_FILL``, ``Excuse.WORN_WHILE_AWAY`` and ``Excuse.LAST_WRITES_RETURN``). A file
+(``Limit.WORN_IN_A_FILL``, ``Limit.WORN_WHILE_AWAY`` and ``Limit.LAST_WRITES_RETURN``). A file
 that merely waits outside the shard map is not, even if its node is down or the move was killed.
 """
 
