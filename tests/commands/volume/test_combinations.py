@@ -1,6 +1,6 @@
 """The ``volume`` commands meet each other, and PVCs that somebody has deleted by mistake.
 
-tests/slow/test_volume_histories.py plays such combinations at random.
+tests/slow/test_scaling_histories.py plays such combinations at random.
 """
 
 import re
