@@ -2,7 +2,7 @@
 
 pykube, the library with which ``client.py`` queries the API, can read both, but differs from
 kubectl in ways that matter. For example, it ignores ``tokenFile``, and leaves a client's private
-key in a file that all users can read. ``tests/kube/test_pykube.py`` demonstrates its behaviour.
+key in a file that all users can read.
 
 An ``Access`` is a snapshot, so its token can expire during a long run. The client therefore calls
 ``read_access`` again after each 401, which re-reads the files or reruns the credential plugin.

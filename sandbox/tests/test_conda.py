@@ -19,6 +19,7 @@ import pytest
 from couchdiscover_sandbox import conda
 from couchdiscover_sandbox.conda import NoBuildError, Package, PackageSet, UnavailableError, install
 from couchdiscover_sandbox.http import Response, Wire
+from tests.support.cases import cases
 from tests.support.stubs.api import Api
 from tests.support.waiting import wait_until
 
@@ -102,17 +103,12 @@ def test_a_broken_connection_is_tried_again(channel):
     assert_installed(install(TOOL, print))
 
 
-@pytest.mark.parametrize(
-    ("answer", "limit", "reason"),
-    [
-        pytest.param(Response(404), "", "404", id="not found"),
-        pytest.param(
-            Response(200, b"Log in to use this network"), "", "checksum", id="a login page"
-        ),
-        pytest.param(Wire((5.0,)), "ANSWER_SECONDS", "did not answer", id="no answer"),
-        pytest.param(Wire((BEGINNING, 5.0)), "STALL_SECONDS", "sent nothing", id="a stall"),
-        pytest.param(Wire((BEGINNING, 5.0)), "DOWNLOAD_SECONDS", "took more than", id="too slow"),
-    ],
+@cases(
+    ("not found", Response(404), "", "404"),
+    ("a login page", Response(200, b"Log in to use this network"), "", "checksum"),
+    ("no answer", Wire((5.0,)), "ANSWER_SECONDS", "did not answer"),
+    ("a stall", Wire((BEGINNING, 5.0)), "STALL_SECONDS", "sent nothing"),
+    ("too slow", Wire((BEGINNING, 5.0)), "DOWNLOAD_SECONDS", "took more than"),
 )
 def test_a_failed_download_leaves_nothing(channel, answer, limit, reason):
     channel.answers = [answer]

@@ -1,10 +1,10 @@
 """Plays the same scenarios on real and on simulated nodes of one version, and compares the results.
 
-If they differ, correct the simulator: the other tests rely on it.
+Each scenario yields what must be the same. If they differ, correct the simulator: the other
+tests rely on it.
 """
 
 import functools
-from collections.abc import Callable, Iterator
 from urllib.parse import quote
 
 import pytest
@@ -16,7 +16,6 @@ from tests.support.setups.nodes import (
     ANN,
     DEAD,
     USER,
-    Make,
     ask,
     finish_setup,
     has_equal_copies,
@@ -28,9 +27,6 @@ from tests.support.setups.nodes import (
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
-
-Scenario = Callable[[Make], Iterator[object]]
-"""Yields what must be the same with both kinds of nodes."""
 
 QUICK = "--timeout=4s"
 
@@ -139,9 +135,7 @@ def two_clusters(make):
     for pod in sandbox.pods:
         finish_setup(sandbox, pod)
         put(sandbox, pod, "/orders")
-        sandbox.network.sleep(
-            1
-        )  # file names contain the second in which their database was created
+        sandbox.network.sleep(1)  # file names contain the second of their database's creation
     for command in ("check", "run"):
         yield outcome(sandbox, command)
     yield answers(sandbox)

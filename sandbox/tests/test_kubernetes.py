@@ -8,6 +8,7 @@ import json
 import pytest
 
 from couchdiscover_sandbox.http import Request
+from tests.support.cases import cases
 from tests.support.setups.kubernetes import KubernetesApi
 from tests.support.stubs.recorded import recorded
 
@@ -55,19 +56,16 @@ def test_errors_equal_the_recorded_ones(api, path, token, name):
     assert ask(api, path, token) == (recorded(name)["code"], recorded(name))
 
 
-@pytest.mark.parametrize(
-    ("path", "name"),
-    [
-        pytest.param(f"{STATEFULSETS}/couchdb", "statefulset-5-all-ready", id="StatefulSet"),
-        pytest.param(f"{CORE}/secrets/couchdb", "secret", id="Secret"),
-        pytest.param(f"{CORE}/configmaps/couchdb", "configmap", id="ConfigMap"),
-        pytest.param(f"{CORE}/endpoints/couchdb", "endpoints-5-all-ready", id="Endpoints"),
-        pytest.param(
-            f"{SLICES}?labelSelector=kubernetes.io%2Fservice-name=couchdb",
-            "endpointslices-5-all-ready",
-            id="EndpointSlices",
-        ),
-    ],
+@cases(
+    ("StatefulSet", f"{STATEFULSETS}/couchdb", "statefulset-5-all-ready"),
+    ("Secret", f"{CORE}/secrets/couchdb", "secret"),
+    ("ConfigMap", f"{CORE}/configmaps/couchdb", "configmap"),
+    ("Endpoints", f"{CORE}/endpoints/couchdb", "endpoints-5-all-ready"),
+    (
+        "EndpointSlices",
+        f"{SLICES}?labelSelector=kubernetes.io%2Fservice-name=couchdb",
+        "endpointslices-5-all-ready",
+    ),
 )
 def test_objects_equal_the_recorded_ones(api, path, name):
     status, simulated = ask(api, path)

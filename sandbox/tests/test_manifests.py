@@ -4,8 +4,6 @@ The rehearsal must work out a container's variables and mounted files, and how C
 with them: its node name, version, zone, Erlang cookie and order of ini files.
 """
 
-from typing import Any
-
 import msgspec
 import pytest
 
@@ -14,6 +12,7 @@ from couchdiscover_sandbox.invocations import in_template
 from couchdiscover_sandbox.kubelet import NotStartedError, PodContext
 from couchdiscover_sandbox.manifests import MAX_BYTES, ManifestError, Manifests, add
 from couchdiscover_sandbox.objects import Container, PodSpec
+from tests.support.cases import cases
 
 HOSTS = ("couchdb-0.couchdb.db.svc.cluster.local", "couchdb-0")
 FULL = f"couchdb@{HOSTS[0]}"
@@ -51,28 +50,19 @@ NO_SELECTOR = """{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: s},
     spec: {template: {spec: {containers: []}}}}"""
 
 
-@pytest.mark.parametrize(
-    ("text", "problem"),
-    [
-        pytest.param("a: b: c", "Invalid YAML in a test, line 1", id="invalid YAML"),
-        pytest.param("just text", "Not a Kubernetes object", id="plain text"),
-        pytest.param("{kind: Secret, apiVersion: v1}", "metadata.name", id="no name"),
-        pytest.param(OBJECTS.replace("c2VjcmV0", "not-base64!"), "Secret s", id="invalid base64"),
-        pytest.param(
-            OBJECTS.replace("from the map", "12"),
-            "Expected `str`, got `int`",
-            id="a number in a ConfigMap",
-        ),
-        pytest.param(OBJECTS.replace("c2Vj", "c2 Vj"), "Secret s", id="a space in base64"),
-        pytest.param(NO_SELECTOR, "spec.selector is missing", id="no selector"),
-        pytest.param(ALIASES, "it exceeds", id="aliases that expand"),
-        pytest.param(
-            f"[&a {'x' * 10**6}{', *a' * 100}]", "it exceeds", id="aliases of a long text"
-        ),
-        pytest.param("a: &a [*a]", "it exceeds", id="an alias of itself"),
-        pytest.param("[" * 200 + "]" * 200, "it exceeds", id="deep nesting"),
-        pytest.param("#" * (MAX_BYTES + 1), "it exceeds", id="a large file"),
-    ],
+@cases(
+    ("invalid YAML", "a: b: c", "Invalid YAML in a test, line 1"),
+    ("plain text", "just text", "Not a Kubernetes object"),
+    ("no name", "{kind: Secret, apiVersion: v1}", "metadata.name"),
+    ("invalid base64", OBJECTS.replace("c2VjcmV0", "not-base64!"), "Secret s"),
+    ("a number in a ConfigMap", OBJECTS.replace("from the map", "12"), "Expected `str`, got `int`"),
+    ("a space in base64", OBJECTS.replace("c2Vj", "c2 Vj"), "Secret s"),
+    ("no selector", NO_SELECTOR, "spec.selector is missing"),
+    ("aliases that expand", ALIASES, "it exceeds"),
+    ("aliases of a long text", f"[&a {'x' * 10**6}{', *a' * 100}]", "it exceeds"),
+    ("an alias of itself", "a: &a [*a]", "it exceeds"),
+    ("deep nesting", "[" * 200 + "]" * 200, "it exceeds"),
+    ("a large file", "#" * (MAX_BYTES + 1), "it exceeds"),
 )
 def test_an_invalid_manifest_raises_an_error_that_names_the_problem(text, problem):
     with pytest.raises(ManifestError) as caught:
@@ -102,22 +92,13 @@ def reference(kind, key, **fields):
     return {"valueFrom": {kind: {"name": name, "key": key, **fields}}}
 
 
-@pytest.mark.parametrize(
-    ("entry", "value"),
-    [
-        pytest.param(
-            {"value": "$(POD)-$(A)-$(LATER)-$$(A)"},
-            "couchdb-0-from the map-$(LATER)-$(A)",
-            id="references",
-        ),
-        pytest.param(reference("secretKeyRef", "a"), "plain", id="a plain key of a Secret"),
-        pytest.param(reference("secretKeyRef", "b"), "secret", id="an encoded key of a Secret"),
-        pytest.param(reference("configMapKeyRef", "A"), "from the map", id="a key of a ConfigMap"),
-        pytest.param(
-            reference("secretKeyRef", "none", optional=True), None, id="an optional key is missing"
-        ),
-        pytest.param({}, "", id="no value"),
-    ],
+@cases(
+    ("references", {"value": "$(POD)-$(A)-$(LATER)-$$(A)"}, "couchdb-0-from the map-$(LATER)-$(A)"),
+    ("a plain key of a Secret", reference("secretKeyRef", "a"), "plain"),
+    ("an encoded key of a Secret", reference("secretKeyRef", "b"), "secret"),
+    ("a key of a ConfigMap", reference("configMapKeyRef", "A"), "from the map"),
+    ("an optional key is missing", reference("secretKeyRef", "none", optional=True), None),
+    ("no value", {}, ""),
 )
 def test_a_variable_is_resolved_from_its_value_or_reference(entry, value):
     context = PodContext(manifests(), "db", {"metadata.name": "couchdb-0"})
@@ -260,7 +241,7 @@ def test_later_ini_files_override_earlier_ones():
         ("containers", {}, None),
     ],
 )  # fmt: skip
-def test_calls_of_run_are_found(part: str, fields: dict[str, Any], kind: str | None) -> None:
+def test_calls_of_run_are_found(part, fields, kind):
     pod = {"containers": [], part: [{"name": "x", "image": "busybox", **fields}]}
     invocations = in_template(msgspec.convert(pod, PodSpec), "db")
     assert [invocation.kind for invocation in invocations] == ([] if kind is None else [kind])

@@ -12,7 +12,8 @@ import yaml
 
 from couchdiscover_sandbox.faults import find_faults
 from couchdiscover_sandbox.manifests import Manifests, add
-from couchdiscover_sandbox.objects import Object, StatefulSetSpec, spec_of
+from couchdiscover_sandbox.objects import StatefulSetSpec, spec_of
+from tests.support.cases import cases
 from tests.support.running.runs import fork_server
 
 pytestmark = pytest.mark.slow
@@ -52,77 +53,43 @@ def variable(**source):
     return {"env": [{"name": "X", "valueFrom": source}]}
 
 
+def from_secret(**fields):
+    return {"envFrom": [{"secretRef": {"name": "absent", **fields}}]}
+
+
+def non_root(**fields):
+    return {"securityContext": {"runAsNonRoot": True, **fields}}
+
+
+@pytest.mark.in_ci
 @pytest.mark.parametrize("place", ["containers", "initContainers"])
-@pytest.mark.parametrize(
-    ("fields", "fault"),
-    [
-        pytest.param({}, "", id="nothing special"),
-        pytest.param(
-            {"envFrom": [{"secretRef": {"name": "absent"}}]},
-            "Secret absent is missing",
-            id="envFrom a missing Secret",
-        ),
-        pytest.param(
-            {"envFrom": [{"secretRef": {"name": "absent", "optional": True}}]},
-            "",
-            id="envFrom an optional Secret",
-        ),
-        pytest.param(
-            variable(configMapKeyRef={"name": "absent", "key": "x"}),
-            "ConfigMap absent is missing",
-            id="a variable from a missing ConfigMap",
-        ),
-        pytest.param(
-            variable(secretKeyRef={"name": "couchdb-admin", "key": "x"}),
-            "has no key 'x'",
-            id="a variable from a missing key",
-        ),
-        pytest.param(
-            variable(fieldRef={"fieldPath": "spec.hostname"}),
-            "invalid fieldPath",
-            id="an invalid fieldPath",
-        ),
-        pytest.param(
-            mount("absent"), "ConfigMap absent is missing", id="a volume of a missing ConfigMap"
-        ),
-        pytest.param(mount("optional"), "", id="an optional volume"),
-        pytest.param(mount("key"), "has no key 'other'", id="a volume of a missing key"),
-        pytest.param(mount("projected"), "Secret tls is missing", id="a projected volume"),
-        pytest.param(mount("ca"), "", id="the volume ca"),
-        pytest.param(mount("typo"), "no such volume", id="an unknown volume"),
-        pytest.param(mount("data"), "", id="the data volume"),
-        pytest.param(mount("data", subPath="/x"), "invalid subPath", id="an absolute subPath"),
-        pytest.param(
-            mount("data", subPathExpr="$(POD_NAME)"),
-            "needs the variable POD_NAME",
-            id="subPathExpr without its variable",
-        ),
-        pytest.param(
-            {"securityContext": {"runAsNonRoot": True}}, "runs as root", id="runAsNonRoot"
-        ),
-        pytest.param(
-            {"securityContext": {"runAsNonRoot": True}, "image": "example.com/own"},
-            "",
-            id="runAsNonRoot in an unknown image",
-        ),
-        pytest.param(
-            {"securityContext": {"runAsNonRoot": True, "runAsUser": 0}},
-            "forbids runAsUser: 0",
-            id="runAsNonRoot as user 0",
-        ),
-        pytest.param({"name": "db"}, "two containers are named db", id="a duplicate name"),
-        pytest.param({"image": "exporter:${TAG}"}, "invalid image", id="an invalid image"),
-        pytest.param(
-            {"image": "localhost:5000/a/b_c:V1.2@sha256:0f"},
-            "",
-            id="an image with a port and a digest",
-        ),
-        pytest.param(
-            {"ports": [{"name": "couchdb-exporter", "containerPort": 1}]},
-            "invalid port name",
-            id="a long port name",
-        ),
-    ],
+@cases(
+    ("nothing special", {}, ""),
+    ("envFrom a missing Secret", from_secret(), "Secret absent is missing"),
+    ("envFrom an optional Secret", from_secret(optional=True), ""),
+    (
+        "no ConfigMap",
+        variable(configMapKeyRef={"name": "absent", "key": "x"}),
+        "ConfigMap absent is missing",
+    ),
+    ("no key", variable(secretKeyRef={"name": "couchdb-admin", "key": "x"}), "has no key 'x'"),
+    ("a field", variable(fieldRef={"fieldPath": "spec.hostname"}), "invalid fieldPath"),
+    ("a volume of a missing ConfigMap", mount("absent"), "ConfigMap absent is missing"),
+    ("an optional volume", mount("optional"), ""),
+    ("a volume of a missing key", mount("key"), "has no key 'other'"),
+    ("a projected volume", mount("projected"), "Secret tls is missing"),
+    ("the volume ca", mount("ca"), ""),
+    ("an unknown volume", mount("typo"), "no such volume"),
+    ("the data volume", mount("data"), ""),
+    ("an absolute subPath", mount("data", subPath="/x"), "invalid subPath"),
+    ("subPathExpr", mount("data", subPathExpr="$(POD_NAME)"), "needs the variable POD_NAME"),
+    ("runAsNonRoot", non_root(), "runs as root"),
+    ("runAsNonRoot in an unknown image", non_root() | {"image": "example.com/own"}, ""),
+    ("runAsNonRoot as user 0", non_root(runAsUser=0), "forbids runAsUser: 0"),
+    ("a duplicate name", {"name": "db"}, "two containers are named db"),
+    ("an invalid image", {"image": "exporter:${TAG}"}, "invalid image"),
+    ("an image with a port and a digest", {"image": "localhost:5000/a/b_c:V1.2@sha256:0f"}, ""),
+    ("a port", {"ports": [{"name": "couchdb-exporter", "containerPort": 1}]}, "invalid port name"),
 )
 def test_a_container_that_cannot_start_is_reported_as_a_fault(place, fields, fault):
     faults = faults_of(with_helper(place, fields))
@@ -172,7 +139,7 @@ def test_a_job_that_mounts_an_unknown_volume_cannot_start():
     ],
     ids=["an ordinary container", "a native sidecar", "for the whole StatefulSet", "a wrapper"],
 )
-def test_run_in_a_container_that_is_restarted(place: str, fields: Object, code: int) -> None:
+def test_run_in_a_container_that_is_restarted(place, fields, code):
     objects = with_helper(place, {"image": "couchdiscover", **fields})
     objects[-1]["spec"]["replicas"] = 1
     ended, output = rehearse(objects, "2m")

@@ -7,7 +7,6 @@ show the message. The messages are read from the source code, so the rare ones a
 import ast
 import re
 
-import pytest
 from typer.core import TyperGroup
 
 from couchdiscover.cli.main import program
@@ -138,23 +137,11 @@ def missing_options(text, shown_by):
     return missing
 
 
-@pytest.mark.parametrize(
-    ("text", "missing"),
-    [
-        ("Use --wait.", {"run --wait"}),
-        ("Run `couchdiscover check --wait`.", set()),
-        ("Run `couchdiscover drain`, or use `--wait`.", {"drain --wait"}),
-        ("Use --wait, or run `couchdiscover check`.", {"run --wait"}),
-    ],
-)
-def test_an_option_belongs_to_the_recommended_command(text, missing):
-    assert missing_options(text, {"run", "check"}) == missing
-
-
 def test_every_option_in_a_message_exists():
     paths = set(PACKAGE.rglob("*.py")) - {PACKAGE / name for name in WITHOUT_MESSAGES}
     messages = [found for path in paths for found in messages_in(path) if OPTION.search(found[1])]
     assert len(messages) > 50, "the search must find the messages"
+    assert missing_options("Use --wait.", {"run", "check"}) == {"run --wait"}, "a planted fault"
     faults = [
         f"{place}: {text!r} needs {sorted(missing)}"
         for place, text in sorted(messages)

@@ -13,6 +13,7 @@ from typing import TextIO
 import pytest
 
 from couchdiscover.cli.exit import Streams, find_streams
+from tests.support.cases import cases
 
 
 @pytest.fixture
@@ -29,21 +30,18 @@ def files(tmp_path):
         yield opened
 
 
-@pytest.mark.parametrize(
-    ("result", "log", "streams"),
-    [
-        pytest.param("terminal", "terminal", Streams.TERMINAL, id="on a terminal"),
-        pytest.param("pipe", "terminal", Streams.SEPARATE, id="| less"),
-        pytest.param("file", "terminal", Streams.SEPARATE, id="> result"),
-        pytest.param("terminal", "file", Streams.SEPARATE, id="2> log"),
-        pytest.param("file", "other file", Streams.SEPARATE, id="> result 2> log"),
-        pytest.param("file", "pipe", Streams.SEPARATE, id="> result, in a container"),
-        pytest.param("pipe", "file", Streams.SEPARATE, id="2> log | grep"),
-        pytest.param("memory", "pipe", Streams.SEPARATE, id="no file descriptor"),
-        pytest.param("file", "file", Streams.MERGED, id="> all 2>&1"),
-        pytest.param("pipe", "pipe", Streams.MERGED, id="2>&1 | less"),
-        pytest.param("pipe", "other pipe", Streams.MERGED, id="in a container"),
-    ],
+@cases(
+    ("on a terminal", "terminal", "terminal", Streams.TERMINAL),
+    ("| less", "pipe", "terminal", Streams.SEPARATE),
+    ("> result", "file", "terminal", Streams.SEPARATE),
+    ("2> log", "terminal", "file", Streams.SEPARATE),
+    ("> result 2> log", "file", "other file", Streams.SEPARATE),
+    ("> result, in a container", "file", "pipe", Streams.SEPARATE),
+    ("2> log | grep", "pipe", "file", Streams.SEPARATE),
+    ("no file descriptor", "memory", "pipe", Streams.SEPARATE),
+    ("> all 2>&1", "file", "file", Streams.MERGED),
+    ("2>&1 | less", "pipe", "pipe", Streams.MERGED),
+    ("in a container", "pipe", "other pipe", Streams.MERGED),
 )
 def test_how_the_streams_reach_their_reader(files, result, log, streams):
     assert find_streams(files[result], files[log]) is streams

@@ -19,7 +19,7 @@ def help_of(words):
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_the_short_help_fits_one_screen(command: str) -> None:
+def test_the_short_help_fits_one_screen(command):
     text = help_of(f"{command} -h")
     assert len(text.splitlines()) <= 24
     assert max(map(len, text.splitlines())) <= 80
@@ -33,13 +33,10 @@ def test_the_short_help_has_the_usual_options_of_its_command():
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_the_long_help_cuts_off_no_name(command: str) -> None:
-    assert "…" not in help_of(f"{command} --help")
-
-
-@pytest.mark.parametrize("command", COMMANDS)
-def test_no_default_is_in_two_brackets(command: str) -> None:
-    assert "[default:(" not in "".join(help_of(f"{command} --help").replace("│", "").split())
+def test_the_long_help_cuts_off_no_name_and_brackets_no_default_twice(command):
+    text = help_of(f"{command} --help")
+    assert "…" not in text
+    assert "[default:(" not in "".join(text.replace("│", "").split())
 
 
 def test_the_naming_rule_is_stated_once_with_its_exceptions():

@@ -6,7 +6,6 @@ another program. ``test_process.py`` has more invalid options.
 
 import os
 import re
-from collections.abc import Callable
 from unittest.mock import patch
 
 import pytest
@@ -22,8 +21,6 @@ from couchdiscover.settings import Scheme, Settings
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.running.runs import fork_server, run
-
-Parse = Callable[..., Settings]
 
 
 @pytest.fixture
@@ -117,8 +114,7 @@ def test_the_ca_file_is_used_unless_verification_is_skipped(parse, tmp_path):
 
 @pytest.mark.parametrize(("level", "has_info"), [("trace", True), ("warning", False)])
 def test_log_level_may_be_meant_for_another_program(make_sandbox, level, has_info):
-    ended = run(make_sandbox(1), COUCHDISCOVER_LOG_LEVEL="", LOG_LEVEL=level)
-    ended.expect(0)
+    ended = run(make_sandbox(1), COUCHDISCOVER_LOG_LEVEL="", LOG_LEVEL=level).expect(0)
     assert (" INFO " in ended.err) == has_info
 
 
@@ -127,15 +123,10 @@ def test_the_usual_options_come_first_in_the_help():
     panels = re.split(r"\n[╭+]", text)[1:]
     assert len(panels) == 8
     usual = re.findall(r"^[│|] +(--[a-z-]+)", panels[0], re.MULTILINE)
-    assert usual == [
-        "--statefulset",
-        "--namespace",
-        "--output",
-        "--timeout",
-        "--dry-run",
-        "--ensure-db",
-        "--help",
-    ]
+    assert (
+        " ".join(usual)
+        == "--statefulset --namespace --output --timeout --dry-run --ensure-db --help"
+    )
 
 
 @pytest.mark.parametrize(

@@ -59,8 +59,7 @@ def test_an_invalid_option_exits_with_2_before_any_request(make_sandbox, words):
     """Invalid options are reported in the same JSON format as other errors."""
     options = [word for word in words.split() if "=" not in word]
     variables = dict(word.split("=") for word in words.split() if "=" in word)
-    ended = run(make_sandbox(1), *options, **variables)
-    ended.expect(2, requests=[])
+    ended = run(make_sandbox(1), *options, **variables).expect(2, requests=[])
     assert (ended.json["result"], ended.json["exit_code"]) == ("invalid_config", 2)
     assert INVALID[words] in ended.json["message"]
 

@@ -30,6 +30,7 @@ def signal_handlers():
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.usefixtures("signal_handlers")
 @pytest.mark.parametrize("clean_up_fails", [False, True])
 def test_ctrl_c_stops_a_scale_down(make_sandbox, monkeypatch, clean_up_fails):
@@ -48,8 +49,7 @@ def test_ctrl_c_stops_a_scale_down(make_sandbox, monkeypatch, clean_up_fails):
         return None
 
     intercept(sandbox, answer)
-    ended = run(sandbox, "scale", "--replicas=3")
-    ended.expect(130)
+    ended = run(sandbox, "scale", "--replicas=3").expect(130)
     assert sandbox.replicas == 4
     assert failures == []
     assert ended.step_kinds == ["cordon_node"]

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from tests.support.running.runs import CONTEXT_LINE, form_cluster, on_terminal, run
-from tests.support.setups.nodes import Make, create_documents
+from tests.support.setups.nodes import create_documents
 from tests.support.setups.scaling import with_data
 from tools.pages import terminal_picture
 
@@ -41,7 +41,7 @@ def test_run_says_forming_only_when_it_forms(make_sandbox):
 
 
 @pytest.mark.parametrize("command", ["run", "check"])
-def test_an_idle_command_is_one_table_and_one_line(make_sandbox: Make, command: str) -> None:
+def test_an_idle_command_is_one_table_and_one_line(make_sandbox, command):
     sandbox = form_cluster(make_sandbox(3, statefulset="orders-production-couchdb"))
     lines = on_terminal(sandbox, command, columns=200)
     assert [line.split()[0] for line in lines[:-1]] == ["POD", *sandbox.pods]
@@ -82,11 +82,6 @@ def test_the_first_line_names_the_context_of_a_kubeconfig(make_sandbox):
     assert brief.err.splitlines() == [CONTEXT_LINE]
 
 
-def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox):
-    log = run(make_sandbox(3), pod=None, **USUAL).err
-    assert log.index("Found 3 pods") < log.index("couchdb-0 at ") < log.index("All 3 nodes answer")
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("level", ["INFO", "WARNING", "ERROR"])
 def test_the_log_of_a_job_says_everything_once(make_sandbox, level):
@@ -101,9 +96,14 @@ def test_the_log_of_a_job_says_everything_once(make_sandbox, level):
 
 
 def test_a_result_that_is_read_without_the_log_is_complete(make_sandbox):
-    result = run(make_sandbox(3), "--size=2", pod=None, **USUAL).out
+    ended = run(make_sandbox(3), "--size=2", **USUAL)
     for text in ("Added couchdb-1", "ignores the other pods", "The cluster is ready."):
-        assert text in result
+        assert text in ended.out
+
+
+def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox):
+    log = run(make_sandbox(3), **USUAL).err
+    assert log.index("Found 3 pods") < log.index("couchdb-0 at ") < log.index("All 3 nodes answer")
 
 
 @pytest.mark.slow
@@ -159,17 +159,12 @@ def test_pods_with_the_same_cause_share_a_line(make_sandbox, option):
     assert text.count("connection refused") == 1
 
 
-def test_a_cause_that_a_warning_gives_gets_no_line_of_its_own(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
-    sandbox.stop("couchdb-2")
-    text = " ".join(" ".join(on_terminal(sandbox, "check", "--for=serving")).split())
-    assert text.count("connection refused") == 1
-
-
 def test_an_unreachable_node_is_coloured_only_on_a_terminal(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     sandbox.stop("couchdb-2")
     assert [bool(COLOUR.search(row)) for row in on_terminal(sandbox, "check")[1:4]] == [0, 0, 1]
+    serving = " ".join(" ".join(on_terminal(sandbox, "check", "--for=serving")).split())
+    assert serving.count("connection refused") == 1, "a warning gives the cause, so no line does"
     rows = run(sandbox, "check", "--output=text").out.splitlines()
     assert rows[3].split()[:5] == ["couchdb-2", "no", "unreachable", "-", "4"]
     assert rows[4] == "Expected couchdb-2 to answer: connection refused."

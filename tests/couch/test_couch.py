@@ -7,7 +7,6 @@ reuse of connections.
 import json
 import time
 from base64 import b64decode
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, patch
@@ -28,12 +27,11 @@ from couchdiscover.net.address import Address, Credentials
 from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.observe.logins import LOCKOUT_SECONDS, Logins
 from couchdiscover_sandbox.http import Response, Wire
+from tests.support.cases import cases
 from tests.support.network import IPV6, SIX
 
 ADMIN = Credentials("ädmin", "pässwörd€ and:colon", "the test")
 HOST = "couchdb-0.couchdb.db.svc.cluster.local"
-
-Ask = Callable[[NodeWriter], Any]
 
 
 def client(api, *answers, seconds=30, deadline=60):
@@ -72,20 +70,17 @@ def test_answers_that_couchdb_never_sends(api, answer, ask):
 BEGINNING = b'HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n["_dbs", "a"]'
 
 
-@pytest.mark.parametrize(
-    "answer",
-    [
-        pytest.param(Response(200, '["_dbs", "a"'), id="no closing bracket"),
-        pytest.param(Response(200, '["_dbs"] ["a"]'), id="two lists"),
-        pytest.param(Response(200, '["_dbs", ["a"]]'), id="a nested list"),
-        pytest.param(Response(200, ["_dbs", "a\nINFO done"]), id="a line break in a name"),
-        pytest.param(Response(200, {"item": "_dbs"}), id="an object"),
-        pytest.param(Response(200, b'["\xff"]'), id="invalid UTF-8"),
-        pytest.param(Response(200, "[]"), id="an empty list"),
-        pytest.param(Response(200, ""), id="an empty body"),
-        pytest.param(Wire((BEGINNING,)), id="the answer breaks off"),
-        pytest.param(Wire((BEGINNING, 60.0)), id="the answer stalls"),
-    ],
+@cases(
+    ("no closing bracket", Response(200, '["_dbs", "a"')),
+    ("two lists", Response(200, '["_dbs"] ["a"]')),
+    ("a nested list", Response(200, '["_dbs", ["a"]]')),
+    ("a line break in a name", Response(200, ["_dbs", "a\nINFO done"])),
+    ("an object", Response(200, {"item": "_dbs"})),
+    ("invalid UTF-8", Response(200, b'["\xff"]')),
+    ("an empty list", Response(200, "[]")),
+    ("an empty body", Response(200, "")),
+    ("the answer breaks off", Wire((BEGINNING,))),
+    ("the answer stalls", Wire((BEGINNING, 60.0))),
 )
 def test_a_list_of_files_is_complete_or_unknown(api, answer):
     with pytest.raises(NoAnswer):
@@ -125,13 +120,18 @@ def test_a_session_is_extended_by_the_cookies_in_later_answers(api):
     assert cookies == [None, "AuthSession=first", "AuthSession=second"]
 
 
+def connect_to(sandbox):
+    credentials = Credentials(sandbox.deployment.user, sandbox.deployment.password)
+    server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
+    return Connection(
+        server, wire.CouchAccess(credentials, request_timeout=30), Deadline(0, Clock())
+    )
+
+
 @pytest.mark.slow
 def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox):
     sandbox = real_sandbox(1, ini={"chttpd_auth": {"timeout": "10"}})
-    credentials = Credentials(sandbox.deployment.user, sandbox.deployment.password)
-    server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
-    access = wire.CouchAccess(credentials, request_timeout=30)
-    connection = Connection(server, access, Deadline(0, Clock()))
+    connection = connect_to(sandbox)
     connection.open_session()
     for _ in range(13):
         time.sleep(1)
@@ -178,8 +178,8 @@ def test_conflicts_during_the_password_check(api):
 
 
 def test_documents_are_read_in_pages(api, monkeypatch):
-    monkeypatch.setattr("couchdiscover.couch.reader.PAGE", 2)
     """The last document of a page could be deleted before the next page is read."""
+    monkeypatch.setattr("couchdiscover.couch.reader.PAGE", 2)
     pages = [["_design/x", "a"], ["b", "c"], ["c"]]
     answers = [
         Response(200, {"rows": [{"key": key, "doc": {"_id": key}} for key in page]})
@@ -244,10 +244,7 @@ def test_names_arrive_as_they_are(api, name):
 @pytest.mark.slow
 @pytest.mark.in_ci
 def test_a_real_node_finds_documents_with_odd_names(real_sandbox):
-    sandbox = real_sandbox(1)
-    access = wire.CouchAccess(Credentials(sandbox.deployment.user, sandbox.deployment.password))
-    server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
-    connection = Connection(server, access, Deadline(60, Clock()))
+    connection = connect_to(real_sandbox(1))
     connection.send(wire.Request("PUT", f"/{quote('a/b+c$(d)', safe='')}?q=1"))
     node = NodeWriter(NodeReader(connection))
     [file] = node.files().of_database("a/b+c$(d)")

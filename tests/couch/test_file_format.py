@@ -11,6 +11,7 @@ from couchdiscover.couch.file_format import (
     with_uuid,
 )
 from couchdiscover.couch.shards import ShardFile
+from tests.support.cases import cases
 from tests.support.stubs.couch_files import NEW_UUID, UUID, data, header, padded
 
 
@@ -23,14 +24,11 @@ def test_only_the_beginning_of_a_block_can_be_a_header():
     assert last_header(padded(b"\0" + header()) + data(1)) is None
 
 
-@pytest.mark.parametrize(
-    "last",
-    [
-        pytest.param(header()[:-1], id="cut off"),
-        pytest.param(header()[:3], id="cut off in its length"),
-        pytest.param(b"\1" + BLOCK.to_bytes(4) + bytes(2 * BLOCK), id="longer than its block"),
-        pytest.param(padded(b"\1"), id="empty"),
-    ],
+@cases(
+    ("cut off", header()[:-1]),
+    ("cut off in its length", header()[:3]),
+    ("longer than its block", b"\1" + BLOCK.to_bytes(4) + bytes(2 * BLOCK)),
+    ("empty", padded(b"\1")),
 )
 def test_no_earlier_header_stands_in_for_an_unreadable_one(last):
     with pytest.raises(UnknownHeader):
@@ -41,8 +39,9 @@ def test_a_new_uuid_comes_with_a_new_checksum():
     assert with_uuid(header(UUID), UUID, NEW_UUID) == header(NEW_UUID)
 
 
-@pytest.mark.parametrize(
-    "found", [pytest.param("c" * 32, id="another"), pytest.param(f"{UUID} {UUID}", id="twice")]
+@cases(
+    ("another", "c" * 32),
+    ("twice", f"{UUID} {UUID}"),
 )
 def test_a_header_must_have_the_uuid_exactly_once(found):
     with pytest.raises(UnknownHeader):

@@ -55,6 +55,7 @@ def test_plain_http_needs_no_ca(make_sandbox):
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("names", [NAMES, [NAMES[1]]], ids=["no ca", "another pod's"])
 def test_a_node_with_an_invalid_certificate_gets_no_request(
     make_sandbox, authority, tmp_path, names
@@ -62,10 +63,10 @@ def test_a_node_with_an_invalid_certificate_gets_no_request(
     """A node with an invalid certificate gets no password."""
     sandbox = encrypted(make_sandbox, authority, names)
     words = [] if names == NAMES else ["--ca-file", str(tmp_path / "ca.pem")]
-    ended = run(sandbox, "--timeout", "5s", *words)
-    ended.expect(4, steps=[])
+    ended = run(sandbox, "--timeout", "5s", *words).expect(4, steps=[])
     assert "couchdb-0" in ended.json["message"]
     assert "couchdb-0" not in {request.pod for request in ended.requests}
+    run(sandbox, "check", *words).expect(3, *([] if words else ["for CouchDB, set --ca-file"]))
     assert run(sandbox, "--insecure-skip-tls-verify").code == 0
 
 

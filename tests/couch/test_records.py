@@ -93,6 +93,8 @@ def test_newer_markers_stay_and_hide_no_data(make_sandbox):
     assert [ask(sandbox, pod, MARKER) for pod in sandbox.pods] == before
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize(
     "name", ["", "-moves", "-restart", "-share", "-drained", records.MOVES_KEY, records.EARLIER_KEY]
 )
@@ -109,6 +111,8 @@ def test_a_newer_record_stops_a_move(make_sandbox, name):
     run(sandbox, pod=POD).expect(0)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("place", ["node", "StatefulSet"])
 def test_a_newer_record_stops_a_change_of_volumes(make_sandbox, place):
     storage = scaled_down(make_sandbox)
@@ -158,6 +162,8 @@ def cluster_from(make, name):
     return sandbox
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize(
     "name", ["drain-while-filling", "drain-after-restart", "drain-with-purges", "drain-finished"]
 )

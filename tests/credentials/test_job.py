@@ -51,6 +51,7 @@ def test_the_example_creates_all_keys_once(make_sandbox):
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 def test_lost_answers_change_nothing(make_sandbox):
     sandbox, seen = make_sandbox(0), set[tuple[str, str]]()
 

@@ -8,13 +8,7 @@ import pytest
 
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import (
-    assert_ready,
-    create_database_on,
-    intercept,
-    put,
-    separate,
-)
+from tests.support.setups.nodes import assert_ready, create_database_on, intercept, put, separate
 from tests.support.setups.scaling import number_pods
 from tests.support.setups.situations import configure, make_cluster, pass_time
 
@@ -26,8 +20,7 @@ def test_undo_a_change_of_the_first_number(make_sandbox):
     sandbox = make_cluster(make_sandbox)
     volume = sandbox.volume("couchdb-0")
     number_pods(sandbox, 1, 3)
-    ended = run(sandbox)
-    ended.expect(3, reason="members_stale")
+    ended = run(sandbox).expect(3, reason="members_stale")
     assert "Set ordinals.start: 0 and replicas: 4" in ended.last_line
     number_pods(sandbox, 0, 4)
     sandbox.restore("couchdb-0", volume)
@@ -50,8 +43,7 @@ def test_volumes_that_were_moved_with_the_numbers(make_sandbox):
 
     number_pods(sandbox, 1, 3)
     restore()
-    ended = run(sandbox)
-    ended.expect(6, reason="shard_maps_outdated")
+    run(sandbox).expect(6, reason="shard_maps_outdated")
     assert run(sandbox, "adopt").code == 0
     assert run(sandbox).code == 0
     assert_ready(sandbox)
@@ -70,8 +62,7 @@ def test_a_firewall_between_the_nodes(make_sandbox):
 
     intercept(sandbox, hang)
     for command, code in (["run", "--timeout=60s"], 4), (["check"], 3):
-        ended = run(sandbox, *command)
-        ended.expect(code)
+        ended = run(sandbox, *command).expect(code)
         assert "4369 and 9100" in ended.last_line
 
 

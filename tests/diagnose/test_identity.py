@@ -4,7 +4,6 @@ All nodes need the same password hashes, UUID and session secret. The tests show
 are repaired, from which node, and which are only reported.
 """
 
-import pytest
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import SECRET, UUID, Config
@@ -21,13 +20,12 @@ from couchdiscover.diagnose.identity import (
     uuid_at_risk,
 )
 from couchdiscover.kube.topology import Volume
+from tests.support.cases import cases
 from tests.support.stubs.observations import SAME, member, name, names, node, observation
 
 OLD, OTHER = "-pbkdf2- a", "-pbkdf2:sha256-600000 b"
 HASH = "-pbkdf2:sha256-600000 c"
 ADMIN, EVE = "admins/admin", "admins/eve"
-
-Identity = dict[str, str | None]
 
 
 def members(*identities, uptimes=()):
@@ -44,135 +42,79 @@ def members(*identities, uptimes=()):
     ]
 
 
-@pytest.mark.parametrize(
-    ("nodes", "more", "repairs"),
-    [
-        # the majority, for each setting
-        pytest.param(
-            members({SECRET: "t"}, {}, {ADMIN: OTHER}),
-            {},
-            [
-                Repair("couchdb-0", source="couchdb-1", keys=(SECRET,)),
-                Repair("couchdb-2", source="couchdb-0", keys=(ADMIN,)),
-            ],
-            id="two majorities",
-        ),
-        # without a majority: the lowest ordinal among equally old nodes
-        pytest.param(
-            members({}, {SECRET: "t"}, uptimes=(98.0, 100.0)),
-            {},
-            [Repair("couchdb-1", source="couchdb-0", keys=(SECRET,), agreed=False)],
-            id="no majority",
-        ),
-        pytest.param(
-            members({}, {SECRET: "t"}, uptimes=(9.0, 900.0)),
-            {},
-            [Repair("couchdb-0", source="couchdb-1", keys=(SECRET,), agreed=False)],
-            id="no majority, and one node is older",
-        ),
-        # only the former members decide, if they have a value
-        pytest.param(
-            members({}, {SECRET: "t"}, {SECRET: "t"}),
-            {"prior_members": names(0)},
-            [Repair(pod, source="couchdb-0", keys=(SECRET,)) for pod in ("couchdb-1", "couchdb-2")],
-            id="new nodes do not outvote a member",
-        ),
-        pytest.param(
-            members({SECRET: None}, {}, {}),
-            {"prior_members": names(0)},
-            [Repair("couchdb-0", source="couchdb-1", keys=(SECRET,))],
-            id="only new nodes have a secret",
-        ),
-        pytest.param(
-            [node(0, 1), node(1, 0, fingerprints={SECRET: "t"})],
-            {},
-            [],
-            id="the setup is not finished",
-        ),
-        pytest.param(
-            members({}, {}, {UUID: "v"}),
-            {"sync_settings_from": "couchdb-2"},
-            [Repair(pod, source="couchdb-2", keys=(UUID,)) for pod in ("couchdb-0", "couchdb-1")],
-            id="the named source wins over the majority",
-        ),
-        pytest.param(
-            members({}, {}, {UUID: None}),
-            {"sync_settings_from": "couchdb-2"},
-            [Repair("couchdb-2", source="couchdb-0", keys=(UUID,))],
-            id="the named source has no UUID",
-        ),
-        # --sync-settings-from names a pod that does not answer
-        pytest.param(
-            members({}, {}, {SECRET: "t"}),
-            {"sync_settings_from": "couchdb-7"},
-            [],
-            id="the named source is silent",
-        ),
-        # a secret from the environment is never overwritten
-        pytest.param(
-            members({}, {}, {SECRET: "t"}), {"secret_intended": True}, [], id="an intended secret"
-        ),
-        # CouchDB 3.3 takes a newer hash for a plain password
-        pytest.param(members({ADMIN: OLD}, {}, {}), {}, [], id="an old scheme"),
-        pytest.param(
-            members({ADMIN: OLD}, {}, {ADMIN: OTHER}),
-            {},
-            [Repair("couchdb-2", source="couchdb-1", keys=(ADMIN,), agreed=False)],
-            id="an old scheme and no majority",
-        ),
-        pytest.param(
-            members({ADMIN: OLD, SECRET: "t"}, {}, {}),
-            {},
-            [Repair("couchdb-0", source="couchdb-1", keys=(SECRET,))],
-            id="the scheme does not matter for the secret",
-        ),
-        pytest.param(
-            [member(0, 1), member(1, 0, fingerprints={ADMIN: OLD}, version="3.3.3")],
-            {"sync_settings_from": "couchdb-0"},
-            [],
-            id="3.3 gets no new hash from the named source",
-        ),
-        pytest.param(
-            [member(0, 1), member(1, 0, fingerprints={ADMIN: OTHER}, has_former_credentials=True)],
-            {},
-            [],
-            id="a node with the former password gets no hash",
-        ),
-        # other administrators are copied only from a node that the user names
-        pytest.param(
-            members({EVE: HASH}, {EVE: HASH}, {}), {}, [], id="another administrator is missing"
-        ),
-        pytest.param(
-            members({EVE: HASH}, {EVE: HASH}, {EVE: OTHER}),
-            {},
-            [],
-            id="another administrator differs",
-        ),
-        pytest.param(
-            members({EVE: HASH}, {}, uptimes=(900.0, 9.0)),
-            {},
-            [],
-            id="only the oldest node has an administrator",
-        ),
-        pytest.param(
-            members({EVE: HASH}, {EVE: OTHER}, {}),
-            {"sync_settings_from": "couchdb-0"},
-            [
-                Repair("couchdb-1", source="couchdb-0", keys=(EVE,)),
-                Repair("couchdb-2", source="couchdb-0", keys=(EVE,)),
-            ],
-            id="the named source has an administrator",
-        ),
-        pytest.param(
-            members({EVE: HASH}, {}),
-            {"sync_settings_from": "couchdb-1"},
-            [],
-            id="the named source lacks an administrator",
-        ),
-    ],
+def repairs_for(nodes, **more):
+    return [*compare_settings(observation(*nodes, size=len(nodes), **more)).repairs]
+
+
+def copy(key, source, *targets, agreed=True):
+    """Returns the repairs that copy a setting between the pods with these ordinals."""
+    return [
+        Repair(f"couchdb-{target}", source=f"couchdb-{source}", keys=(key,), agreed=agreed)
+        for target in targets
+    ]
+
+
+def test_each_setting_comes_from_its_own_majority():
+    nodes = members({SECRET: "t"}, {}, {ADMIN: OTHER})
+    assert repairs_for(nodes) == copy(SECRET, 1, 0) + copy(ADMIN, 0, 2)
+
+
+@cases(("equally old, so the first", (98.0, 100.0), 0), ("one node is older", (9.0, 900.0), 1))
+def test_without_a_majority_the_oldest_node_wins(uptimes, source):
+    nodes = members({}, {SECRET: "t"}, uptimes=uptimes)
+    assert repairs_for(nodes) == copy(SECRET, source, 1 - source, agreed=False)
+
+
+@cases(
+    (
+        "new nodes do not outvote a member",
+        [{}, {SECRET: "t"}, {SECRET: "t"}],
+        copy(SECRET, 0, 1, 2),
+    ),
+    ("only new nodes have a secret", [{SECRET: None}, {}, {}], copy(SECRET, 1, 0)),
 )
-def test_differing_settings_lead_to_the_expected_repairs(nodes, more, repairs):
-    assert list(compare_settings(observation(*nodes, size=len(nodes), **more)).repairs) == repairs
+def test_only_the_former_members_decide_if_they_have_a_value(identities, repairs):
+    assert repairs_for(members(*identities), prior_members=names(0)) == repairs
+
+
+@cases(
+    ("it wins over the majority", [{}, {}, {UUID: "v"}], 2, copy(UUID, 2, 0, 1)),
+    ("it has no UUID", [{}, {}, {UUID: None}], 2, copy(UUID, 0, 2)),
+    ("it is silent", [{}, {}, {SECRET: "t"}], 7, []),
+    ("it has an administrator", [{EVE: HASH}, {EVE: OTHER}, {}], 0, copy(EVE, 0, 1, 2)),
+    ("it lacks an administrator", [{EVE: HASH}, {}], 1, []),
+)
+def test_the_user_names_a_source(identities, source, repairs):
+    assert repairs_for(members(*identities), sync_settings_from=f"couchdb-{source}") == repairs
+
+
+@cases(
+    ("an old scheme", [{ADMIN: OLD}, {}, {}], []),
+    ("and no majority", [{ADMIN: OLD}, {}, {ADMIN: OTHER}], copy(ADMIN, 1, 2, agreed=False)),
+    ("and another secret", [{ADMIN: OLD, SECRET: "t"}, {}, {}], copy(SECRET, 1, 0)),
+)
+def test_no_hash_is_copied_between_schemes(identities, repairs):
+    """CouchDB 3.3 takes a newer hash for a plain password."""
+    assert repairs_for(members(*identities)) == repairs
+
+
+def test_no_hash_is_copied_to_3_3_or_to_a_node_with_the_former_password():
+    old = member(1, 0, fingerprints={ADMIN: OLD}, version="3.3.3")
+    assert repairs_for([member(0, 1), old], sync_settings_from="couchdb-0") == []
+    former = member(1, 0, fingerprints={ADMIN: OTHER}, has_former_credentials=True)
+    assert repairs_for([member(0, 1), former]) == []
+
+
+@cases(
+    ("the setup is not finished", [node(0, 1), node(1, 0, fingerprints={SECRET: "t"})], {}),
+    ("a secret from the environment", members({}, {}, {SECRET: "t"}), {"secret_intended": True}),
+    # Other administrators are copied only from a node that the user names.
+    ("another administrator is missing", members({EVE: HASH}, {EVE: HASH}, {}), {}),
+    ("another administrator differs", members({EVE: HASH}, {EVE: HASH}, {EVE: OTHER}), {}),
+    ("only the oldest node has one", members({EVE: HASH}, {}, uptimes=(900.0, 9.0)), {}),
+)
+def test_nothing_is_overwritten(nodes, more):
+    assert repairs_for(nodes, **more) == []
 
 
 def test_differences_that_are_only_reported():
@@ -185,16 +127,11 @@ def test_differences_that_are_only_reported():
     ).secretless
 
 
-@pytest.mark.parametrize(
-    ("nodes", "expected"),
-    [
-        pytest.param(members({EVE: HASH}, {EVE: HASH}), {}, id="the same hash"),
-        pytest.param(
-            members({EVE: HASH}, {EVE: OTHER}), {"eve": "different hashes"}, id="another hash"
-        ),
-        pytest.param(members({EVE: HASH}, {}), {"eve": "missing on couchdb-1"}, id="missing"),
-        pytest.param(members({ADMIN: OTHER}, {}), {}, id="run repairs our own administrator"),
-    ],
+@cases(
+    ("the same hash", members({EVE: HASH}, {EVE: HASH}), {}),
+    ("another hash", members({EVE: HASH}, {EVE: OTHER}), {"eve": "different hashes"}),
+    ("missing", members({EVE: HASH}, {}), {"eve": "missing on couchdb-1"}),
+    ("run repairs our own administrator", members({ADMIN: OTHER}, {}), {}),
 )
 def test_other_administrators_are_reported_if_missing_or_different(nodes, expected):
     assert differing_administrators(observation(*nodes, size=2)) == expected
@@ -215,14 +152,11 @@ def test_the_newest_own_marker_keeps_the_uuid():
     assert kept_uuid(observation(*nodes)) == "newer"
 
 
-@pytest.mark.parametrize(
-    ("uptime", "source", "is_restored"),
-    [
-        pytest.param(100.0, None, True, id="a restarted node has generated its UUID"),
-        pytest.param(ESTABLISHED_SECONDS, None, False, id="replications use the new UUID by now"),
-        pytest.param(100.0, "couchdb-0", False, id="the user names the node with the new UUID"),
-        pytest.param(100.0, "couchdb-1", True, id="the user names a node without a UUID"),
-    ],
+@cases(
+    ("a restarted node has generated its UUID", 100.0, None, True),
+    ("replications use the new UUID by now", ESTABLISHED_SECONDS, None, False),
+    ("the user names the node with the new UUID", 100.0, "couchdb-0", False),
+    ("the user names a node without a UUID", 100.0, "couchdb-1", True),
 )
 def test_the_kept_uuid_is_restored(uptime, source, is_restored):
     nodes = members({UUID: "new"}, {UUID: None}, uptimes=(uptime, 100.0))
@@ -231,14 +165,11 @@ def test_the_kept_uuid_is_restored(uptime, source, is_restored):
     assert differences.without_uuid == (("couchdb-0", "couchdb-1") if is_restored else ())
 
 
-@pytest.mark.parametrize(
-    ("mount", "lacked_uuid", "expected"),
-    [
-        pytest.param("/opt/couchdb/data", False, {"u": ""}, id="no mounted file can set it"),
-        pytest.param("/opt/couchdb/etc/default.d", False, {}, id="a mounted file could set it"),
-        pytest.param("/opt/couchdb/etc/default.d", True, {"u": ""}, id="the node has lacked it"),
-        pytest.param(LOCAL_SETTINGS, True, {}, id="a volume keeps the generated UUID"),
-    ],
+@cases(
+    ("no mounted file can set it", "/opt/couchdb/data", False, {"u": ""}),
+    ("a mounted file could set it", "/opt/couchdb/etc/default.d", False, {}),
+    ("the node has lacked it", "/opt/couchdb/etc/default.d", True, {"u": ""}),
+    ("a volume keeps the generated UUID", LOCAL_SETTINGS, True, {}),
 )
 def test_a_uuid_is_at_risk_if_no_volume_or_mounted_file_keeps_it(mount, lacked_uuid, expected):
     single = member(0, config=Config(SAME, uuid="u"), lacked_uuid=lacked_uuid)
@@ -253,15 +184,12 @@ def test_only_a_single_node_or_replications_put_the_uuid_at_risk():
     assert uuid_at_risk(observation(*pair, size=2, has_replications=True)) == {"u": ""}
 
 
-@pytest.mark.parametrize(
-    ("kept", "uuids", "expected"),
-    [
-        pytest.param("a", ["b", "b"], {"a": ""}, id="all nodes have another UUID"),
-        pytest.param("a", ["a", "a"], {}, id="the UUID is the same"),
-        pytest.param("a", ["b", "c"], {}, id="the nodes do not agree"),
-        pytest.param("a", ["", ""], {}, id="the nodes have no UUID"),
-        pytest.param("", ["b", "b"], {}, id="no marker has a UUID"),
-    ],
+@cases(
+    ("all nodes have another UUID", "a", ["b", "b"], {"a": ""}),
+    ("the UUID is the same", "a", ["a", "a"], {}),
+    ("the nodes do not agree", "a", ["b", "c"], {}),
+    ("the nodes have no UUID", "a", ["", ""], {}),
+    ("no marker has a UUID", "", ["b", "b"], {}),
 )
 def test_a_uuid_has_changed_if_all_nodes_agree_on_another_than_the_marker(kept, uuids, expected):
     nodes = [
@@ -270,16 +198,11 @@ def test_a_uuid_has_changed_if_all_nodes_agree_on_another_than_the_marker(kept, 
     assert changed_uuids(observation(*nodes, size=2)) == expected
 
 
-@pytest.mark.parametrize(
-    ("nodes", "secret_intended"),
-    [
-        pytest.param(members({}, {}), True, id="the intended secrets are equal"),
-        pytest.param(members({SECRET: None}), False, id="a single node needs no shared secret"),
-        pytest.param(members({UUID: None}, {UUID: None}), False, id="no marker has a UUID"),
-        pytest.param(
-            [with_marker(member(0), "kept")], False, id="a single node could have a configured UUID"
-        ),
-    ],
+@cases(
+    ("the intended secrets are equal", members({}, {}), True),
+    ("a single node needs no shared secret", members({SECRET: None}), False),
+    ("no marker has a UUID", members({UUID: None}, {UUID: None}), False),
+    ("a single node could have a configured UUID", [with_marker(member(0), "kept")], False),
 )
 def test_settings_that_need_no_repair_yield_no_differences(nodes, secret_intended):
     observed = observation(*nodes, size=len(nodes), secret_intended=secret_intended)

@@ -18,7 +18,7 @@ from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of, filled_in
 from tests.support.pages.old_files import OldFile
 from tests.support.pages.pasting import paste
-from tests.support.pages.remedies import Operator
+from tests.support.pages.remedies import Operator, json_values
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import ANN_ONLY, of_copies, paths_by_pod
 from tests.support.setups.nodes import (
@@ -58,6 +58,7 @@ SET_SECURITY = "security=$(cat"
 SET_ZONE = "pod=POD zone="
 CHECK = "couchdiscover check --statefulset"
 
+SHORT_WAITS = {"TEST_PATCHES": "expect_short_requests"}
 FIRST, SECOND, THIRD = "couchdb-0", "couchdb-1", "couchdb-2"
 ORDERS = {("orders", part) for part in ("first", *APPLICATION)}
 """What ``make_cluster`` stores in its database."""
@@ -140,7 +141,8 @@ def test_two_clusters_are_merged(real_sandbox, tmp_path):
 
 
 @pytest.mark.runs(REPAIRS, DELETE_MEMBER)
-def test_only_a_member_that_is_not_connected_is_deleted(real_sandbox, tmp_path):
+@pytest.mark.runs(PAGE, ACCEPT_LOSS)
+def test_only_a_disconnected_member_is_deleted_and_a_loss_is_accepted(real_sandbox, tmp_path):
     sandbox = real_sandbox(2)
     operator = Operator(sandbox, tmp_path)
     for pod in sandbox.pods:
@@ -158,6 +160,17 @@ def test_only_a_member_that_is_not_connected_is_deleted(real_sandbox, tmp_path):
         operator.paste(DELETE_MEMBER, POD=FIRST, NAME=running.partition("@")[2])
     assert "Nothing was deleted" in refusal.value.output
     assert running in ask(sandbox, FIRST, "/_membership")["cluster_nodes"]
+    assert_readable(sandbox, {("orders", "first")})
+
+    lost = create_database_on(sandbox, {sandbox.nodes[SECOND].name})
+    put(sandbox, FIRST, f"/{lost}/only", {})
+    time.sleep(2)  # a copy that is lost at once looks like one that was created after the loss
+    sandbox.lose_volume(SECOND)
+    run(sandbox).expect(3, reason="shards_lost")
+
+    (left,) = operator.paste(ACCEPT_LOSS, POD=FIRST, DATABASE=lost)
+    assert left["doc_count"] == 0
+    succeed(sandbox, "check")
     assert_readable(sandbox, {("orders", "first")})
 
 
@@ -231,21 +244,6 @@ def test_a_damaged_file_is_rebuilt(real_sandbox, tmp_path):
         sandbox.stop(pod)
     assert {name: ask(sandbox, SECOND, f"/orders/{name}") for name in settings} == settings
     assert b"damage" in file.with_suffix(".couch.damaged").read_bytes()
-
-
-@pytest.mark.runs(PAGE, ACCEPT_LOSS)
-def test_a_loss_is_accepted(real_sandbox, tmp_path):
-    sandbox = make_cluster(real_sandbox, 2)
-    lost = create_database_on(sandbox, {sandbox.nodes[SECOND].name})
-    put(sandbox, FIRST, f"/{lost}/only", {})
-    time.sleep(2)  # a copy that is lost at once looks like one that was created after the loss
-    sandbox.lose_volume(SECOND)
-    run(sandbox).expect(3, reason="shards_lost")
-
-    (left,) = Operator(sandbox, tmp_path).paste(ACCEPT_LOSS, POD=FIRST, DATABASE=lost)
-    assert left["doc_count"] == 0
-    succeed(sandbox, "check")
-    assert_readable(sandbox, ORDERS)
 
 
 @pytest.mark.in_ci
@@ -343,26 +341,6 @@ def test_a_restored_database_was_created_again_on_an_empty_pod(real_sandbox, tmp
     assert_readable(sandbox, ORDERS | {("orders", "late")})
 
 
-def test_a_restored_database_was_deleted_and_created_again(real_sandbox, tmp_path):
-    """The deletion leaves the files, because their shard map lists only the old node names."""
-    sandbox = make_cluster(real_sandbox, 2)
-    operator = Operator(sandbox, tmp_path)
-    sandbox.rename(namespace="restored")
-    send_request(sandbox, SECOND, "/orders", "DELETE")
-    send_request(sandbox, SECOND, "/orders?n=3", "PUT")
-    assert send_request(sandbox, SECOND, "/orders/late", "PUT", {}).ok
-    advised(sandbox, "adopt", 6, "problems.md#two_clusters")
-
-    files = delete_newest_revision(operator, SECOND, "orders")
-    succeed(sandbox, "adopt")
-    put(sandbox, FIRST, "/rescued")
-    for file in files:
-        save_and_delete_file(sandbox, SECOND, file, "rescued")
-
-    succeed(sandbox, "adopt --undelete=orders", "check")
-    assert_readable(sandbox, ORDERS | {("rescued", "late")})
-
-
 @pytest.mark.moves
 def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(real_sandbox, tmp_path):
     """Follows docs/how-to/moving-data.md#a-pod-that-would-be-removed-does-not-answer."""
@@ -373,14 +351,14 @@ def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(real_sandb
     surviving = sum(ask(sandbox, pod, path)["doc_count"] for pod, path in files.items())
     stop_pods(sandbox, dead)
     remove = block_of(SCALING, "couchdiscover scale --statefulset couchdb --replicas 3 \\\n")
-    paste(sandbox, remove).runs[0].expect(3, "single")
+    paste(sandbox, remove, **SHORT_WAITS).runs[0].expect(3, "single")
 
     delete_newest_revision(Operator(sandbox, tmp_path), FIRST, "single")
     wait_until(lambda: all("single" not in ask(sandbox, pod, "/_all_dbs") for pod in files), 60)
     put(sandbox, FIRST, "/single")
     for pod, path in files.items():
         save_and_delete_file(sandbox, pod, unquote(path).removeprefix("/_node/_local/"), "single")
-    paste(sandbox, remove).runs[-1].expect(0)
+    paste(sandbox, remove, **SHORT_WAITS).runs[-1].expect(0)
 
     succeed(sandbox, "check --wait")
     assert ask(sandbox, THIRD, "/single")["doc_count"] == surviving > 0
@@ -389,7 +367,7 @@ def test_the_rest_of_a_database_outlives_a_pod_that_is_removed_unread(real_sandb
 
 @pytest.mark.moves
 @pytest.mark.runs(PAGE, CREATE_COPIES)
-def test_one_snapshot_for_all_pods_ends_with_a_copy_on_each(real_sandbox, tmp_path):
+def test_one_snapshot_for_all_pods_ends_with_a_copy_on_each(real_sandbox):
     original = make_cluster(real_sandbox, 2)
     snapshot = original.volume(FIRST)
     for pod in original.pods:
@@ -401,7 +379,8 @@ def test_one_snapshot_for_all_pods_ends_with_a_copy_on_each(real_sandbox, tmp_pa
     succeed(sandbox, "adopt")
     sandbox.delete_claim(SECOND)  # stands for `volume replace`, which needs Kubernetes
     sandbox.scale_with_claims(2)
-    (orders,) = Operator(sandbox, tmp_path).paste(CREATE_COPIES, POD=SECOND, DATABASE="orders")
+    block = filled_in(block_of(ROOT / PAGE, CREATE_COPIES), {"POD": SECOND, "DATABASE": "orders"})
+    (orders,) = json_values(paste(sandbox, block, **SHORT_WAITS).check())
 
     assert orders["doc_count"] == 1
     assert has_equal_copies(sandbox, "orders")

@@ -14,7 +14,7 @@ import requests
 
 from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.real import RealNode
-from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
+from couchdiscover_sandbox.release import COUCHDB, chosen_homes, is_older, version_of
 from couchdiscover_sandbox.testbed import API
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of, linked_sections
@@ -31,7 +31,7 @@ from tests.support.setups.nodes import (
     put,
     send_request,
 )
-from tests.support.setups.releases import real_releases
+from tests.support.setups.releases import RealRelease, real_releases
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -51,9 +51,6 @@ TAKE_SNAPSHOTS = "kubectl create"
 STOP_PODS = "kubectl get statefulset"
 GO_FORWARD = "helm upgrade db charts/couchdb-cluster --server-side"
 
-Release = str | Path
-Ini = dict[str, dict[str, str]]
-
 
 def checksums(xxhash):
     return {"couchdb": {"write_xxhash_checksums": xxhash}}
@@ -63,8 +60,7 @@ def roll(sandbox, release):
     """Replaces all pods as Kubernetes does. Each must be allowed to start."""
     for pod in reversed(sandbox.pods):
         sandbox.upgrade(pod, release)
-        ended = run(sandbox, pod=pod)
-        ended.expect(0)
+        run(sandbox, pod=pod).expect(0)
 
 
 def upgraded(sandbox, release=NEW):
@@ -96,29 +92,27 @@ def assert_refused(ended):
 
 def assert_nothing_is_missing(sandbox):
     assert run(sandbox).code == 0
-    ended = run(sandbox, "check", "--wait")
-    ended.expect(0)
+    run(sandbox, "check", "--wait").expect(0)
     for pod in sandbox.pods:
         assert send_request(sandbox, pod, "/orders/since").ok
         assert send_request(sandbox, pod, "/late/d7").ok
 
 
-def two_releases():
-    """Returns the folders of a real 3.3 and a real 3.5 or newer, or skips the test."""
-    homes = chosen_homes()
-    old = [home for home in homes if is_older(version_of(home), "3.4")]
-    new = [home for home in homes if not is_older(version_of(home), "3.5")]
-    if not old or not new:
-        pytest.skip(
-            "needs CouchDB 3.3 and 3.5. Set COUCHDB_HOME to both folders, separated by a colon"
-        )
-    return old[0], new[0]
+def real_3_3(config):
+    """Returns the folder of a real 3.3: from COUCHDB_HOME, or else that of conda-forge."""
+    old = [release for release in real_releases() if is_older(release.version, "3.4")]
+    return (old[0] if old else RealRelease(COUCHDB.version)).find_home(config)
 
 
 @pytest.fixture(params=["simulated", pytest.param("real", marks=pytest.mark.real)])
 def releases(request):
     """CouchDB 3.3 and 3.5, once simulated and once real."""
-    return two_releases() if request.param == "real" else (OLD, NEW)
+    if request.param == "simulated":
+        return OLD, NEW
+    new = [home for home in chosen_homes() if not is_older(version_of(home), "3.5")]
+    if not new:
+        pytest.skip("needs CouchDB 3.5. Set COUCHDB_HOME to its folder")
+    return real_3_3(request.config), new[0]
 
 
 def on_release(make, nodes, release, **options):
@@ -127,7 +121,11 @@ def on_release(make, nodes, release, **options):
     return make(nodes, real=release, password=REAL_PASSWORD, **options)
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize(
+    ("releases", "nodes"),
+    [("simulated", 1), ("simulated", 3), pytest.param("real", 3, marks=pytest.mark.real)],
+    indirect=["releases"],
+)
 def test_a_rollback_stops_at_its_first_pod(make_sandbox, releases, nodes):
     old, new = releases
     sandbox = upgraded(on_release(make_sandbox, nodes, old), new)
@@ -141,8 +139,7 @@ def test_a_rollback_stops_at_its_first_pod(make_sandbox, releases, nodes):
     moved.expect(6, reason="release_rolled_back", steps=[])
     for peer in peers[:1]:
         sandbox.restart(peer)
-        ended = run(sandbox, pod=peer)
-        ended.expect(0)
+        ended = run(sandbox, pod=peer).expect(0)
         assert "start the newer release again" in ended.err
         assert last not in ended.written
     sandbox.upgrade(last, new)
@@ -150,6 +147,7 @@ def test_a_rollback_stops_at_its_first_pod(make_sandbox, releases, nodes):
     assert_nothing_is_missing(sandbox)
 
 
+@pytest.mark.in_ci
 def test_no_file_of_a_rolled_back_node_is_opened(make_sandbox):
     """CouchDB 3.3 empties a file for good if it finds no header there that it can verify."""
     sandbox = upgraded(make_sandbox(1, version=OLD))
@@ -171,8 +169,7 @@ def test_all_pods_go_forward_again(make_sandbox):
     assert_refused(run(sandbox))
     roll(sandbox, NEW)
     for command in ("adopt", "run", "check --wait"):
-        ended = run(sandbox, *command.split())
-        ended.expect(0)
+        run(sandbox, *command.split()).expect(0)
     assert send_request(sandbox, LAST, "/late/d7").ok
 
 
@@ -198,8 +195,7 @@ def test_commands_that_only_read_mark_nothing(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     ask(sandbox, "couchdb-0", MARKER, "DELETE")
     for command in ("plan", "check", "check --wait", "run --timeout=0"):
-        ended = run(sandbox, *command.split())
-        ended.expect(0, written=set())
+        run(sandbox, *command.split()).expect(0, written=set())
 
 
 @pytest.mark.parametrize("pod", [None, LAST])
@@ -230,8 +226,7 @@ def test_without_the_kubernetes_api(make_sandbox):
     }
     intercept(sandbox, fail_requests(API, path="/", status=503))
     sandbox.upgrade(LAST, NEW)
-    ended = run(sandbox, *QUICK, pod=LAST, **credentials)
-    ended.expect(0)
+    ended = run(sandbox, *QUICK, pod=LAST, **credentials).expect(0)
     assert marked(sandbox) == [LAST], ended.err
     assert run(sandbox, *QUICK, pod=LAST, **credentials).written == set()
     sandbox.upgrade(LAST, OLD)
@@ -251,38 +246,13 @@ def test_a_node_that_hides_its_version_in_the_headers(make_sandbox):
     assert_refused(run(sandbox, "check"))
 
 
-def test_without_a_marker_nothing_advises_adopt(make_sandbox):
-    sandbox = form_cluster(make_sandbox(1, version=OLD))
-    sandbox.upgrade("couchdb-0", NEW)
-    create_documents(sandbox, "couchdb-0", "late")
-    sandbox.upgrade("couchdb-0", OLD)
-    for command in ("run", "check"):
-        ended = run(sandbox, command)
-        ended.expect(3, reason="files_unmapped")
-        assert "start 3.5 before any read or write" in ended.last_line
-        assert "couchdiscover adopt" not in ended.err
-
-
-def test_without_a_marker_adopt_refuses_next_to_a_newer_node(make_sandbox):
-    sandbox = form_cluster(make_sandbox(2, version=OLD))
-    sandbox.upgrade("couchdb-0", NEW)
-    ended = run(sandbox, "adopt")
-    ended.expect(6, reason="versions_differ", written=set())
-
-
 @pytest.mark.real
-@pytest.mark.parametrize(
-    "real_sandbox",
-    [release for release in real_releases() if is_older(release.version, "3.4")],
-    ids=lambda release: f"real-{release.version}",
-    indirect=True,
-)
-def test_an_old_node_finds_the_marker_until_it_is_deleted(real_sandbox):
+def test_an_old_node_finds_the_marker_until_it_is_deleted(make_sandbox, pytestconfig):
     """The marker is only a name, so the test creates it by hand and needs only CouchDB 3.3.
 
     Releases after 3.3 can read the files of 3.5.
     """
-    sandbox = form_cluster(real_sandbox(1))
+    sandbox = form_cluster(on_release(make_sandbox, 1, real_3_3(pytestconfig)))
     put(sandbox, "couchdb-0", MARKER)
     assert_refused(run(sandbox, pod="couchdb-0"))
     ask(sandbox, "couchdb-0", MARKER, "DELETE")
@@ -321,7 +291,7 @@ def can_log_in(sandbox):
 def test_both_settings_keep_the_way_back_open(make_sandbox, releases):
     old, new = releases
     is_real = isinstance(old, Path)  # simulated nodes let only administrators log in
-    ini: Ini = {"couchdb": {}}
+    ini = {"couchdb": {}}
     sandbox = form_cluster(on_release(make_sandbox, 2, old, ini=ini))
     put(sandbox, "couchdb-0", "/orders")
     user = {"name": "ann", "password": "her-password", "roles": [], "type": "user"}

@@ -3,22 +3,20 @@
 The rules are taken from docs/how-to/helm.md and evaluated with the real ``promtool``.
 """
 
-import re
 import shutil
 import subprocess
 
 import pytest
 import yaml
 
-from tests.support.manifests.deployments import HELM_GUIDE
+from tests.support.cases import cases
+from tests.support.manifests.deployments import HELM_GUIDE, values_file, values_on
 from tests.support.manifests.helm import CLUSTER_CHART, render
 
 pytestmark = pytest.mark.slow
 
 OURS, OTHER = "default/db-couchdb", "default/other-couchdb"
 """The label ``job`` that the Prometheus operator gives the targets of a PodMonitor."""
-
-Series = list[dict[str, str]]
 
 UNPACK = """
 mkdir -p lists/partial
@@ -51,21 +49,6 @@ def pod(ordinal, connected, job=OURS):
     ]
 
 
-@pytest.mark.parametrize(
-    ("series", "alerts"),
-    [
-        pytest.param(pod(0, "3x20") + pod(1, "3x20") + pod(2, "3x20"), 0, id="healthy"),
-        pytest.param(pod(0, "2x20") + pod(1, "2x20") + pod(2, "1x20"), 3, id="a node is cut off"),
-        pytest.param(pod(0, "2x20") + pod(1, "2x20"), 2, id="a pod is missing"),
-        pytest.param(pod(0, "3x15 2 2 3 2 2"), 0, id="a rollout"),
-        pytest.param(pod(0, "3x20", OTHER), 1, id="only another release has pods"),
-        pytest.param(pod(0, "3x20") + pod(0, "1x20", OTHER), 0, id="another release is broken"),
-    ],
-)
-def test_when_members_are_missing(promtool, tmp_path, series, alerts):
-    assert_fires(promtool, tmp_path, series, "CouchDBMembersMissing", alerts)
-
-
 def sidecar(restarts, reason, pod="db-couchdb-1"):
     """Returns what kube-state-metrics says about CouchDB's container."""
     labels = f'namespace="default", pod="{pod}", container="couchdb", uid="1"'
@@ -88,42 +71,43 @@ def disk(available, pvc="data-db-couchdb-1"):
     ]
 
 
-@pytest.mark.parametrize(
-    ("series", "name", "alerts"),
-    [
-        pytest.param(sidecar("0x15 1x4", "Error"), "Restarted", 1, id="a crash"),
-        pytest.param(sidecar("3x20", "Error"), "Restarted", 0, id="old crashes"),
-        pytest.param(sidecar("0x15 1x4", "Error", "a-couchdb-1"), "Restarted", 0, id="another's"),
-        pytest.param(sidecar("0x15 1x4", "OOMKilled"), "OutOfMemory", 1, id="a kill"),
-        pytest.param(sidecar("0x15 1x4", "Error"), "OutOfMemory", 0, id="no kill"),
-        pytest.param(sidecar("1x20", "OOMKilled"), "OutOfMemory", 0, id="an old kill"),
-        pytest.param(disk(20), "DiskFillsUp", 1, id="little room"),
-        pytest.param(disk(30), "DiskFillsUp", 0, id="enough room"),
-        pytest.param(disk(20, "data-a-couchdb-1"), "DiskFillsUp", 0, id="another's disk"),
-    ],
-)
-def test_when_the_container_or_its_disk_is_in_trouble(promtool, tmp_path, series, name, alerts):
-    assert_fires(promtool, tmp_path, series, f"CouchDB{name}", alerts)
-
-
-def assert_fires(promtool, tmp_path, series, name, alerts):
-    """Asserts how many alerts of this name are firing after 20 minutes."""
-    section = HELM_GUIDE.read_text().partition("## Metrics and alerts")[2]
-    (tmp_path / "values.yaml").write_text(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[0])
-    objects = render(CLUSTER_CHART, f"--values={tmp_path}/values.yaml")
+@pytest.fixture(scope="module")
+def rules(tmp_path_factory):
+    """A file with the rules that the chart renders from the page's values."""
+    folder = tmp_path_factory.mktemp("rules")
+    objects = render(CLUSTER_CHART, values_file(folder, values_on(HELM_GUIDE, "PrometheusRule")))
     assert "PodMonitor/db-couchdb" in objects
-    (tmp_path / "rules.yaml").write_text(
-        yaml.safe_dump(objects["PrometheusRule/db-couchdb"]["spec"])
-    )
+    (folder / "rules.yaml").write_text(yaml.safe_dump(objects["PrometheusRule/db-couchdb"]["spec"]))
+    return folder / "rules.yaml"
+
+
+@cases(
+    ("healthy", pod(0, "3x20") + pod(1, "3x20") + pod(2, "3x20"), "MembersMissing", 0),
+    ("a node is cut off", pod(0, "2x20") + pod(1, "2x20") + pod(2, "1x20"), "MembersMissing", 3),
+    ("a pod is missing", pod(0, "2x20") + pod(1, "2x20"), "MembersMissing", 2),
+    ("a rollout", pod(0, "3x15 2 2 3 2 2"), "MembersMissing", 0),
+    ("only another release has pods", pod(0, "3x20", OTHER), "MembersMissing", 1),
+    ("another release is broken", pod(0, "3x20") + pod(0, "1x20", OTHER), "MembersMissing", 0),
+    ("a crash", sidecar("0x15 1x4", "Error"), "Restarted", 1),
+    ("old crashes", sidecar("3x20", "Error"), "Restarted", 0),
+    ("another's", sidecar("0x15 1x4", "Error", "a-couchdb-1"), "Restarted", 0),
+    ("a kill", sidecar("0x15 1x4", "OOMKilled"), "OutOfMemory", 1),
+    ("no kill", sidecar("0x15 1x4", "Error"), "OutOfMemory", 0),
+    ("an old kill", sidecar("1x20", "OOMKilled"), "OutOfMemory", 0),
+    ("little room", disk(20), "DiskFillsUp", 1),
+    ("enough room", disk(30), "DiskFillsUp", 0),
+    ("another's disk", disk(20, "data-a-couchdb-1"), "DiskFillsUp", 0),
+)
+def test_an_alert_fires_only_for_our_trouble(promtool, rules, series, name, alerts):
+    """``alerts`` is how many with this name are firing after 20 minutes."""
     firing = {
-        "expr": f'count(ALERTS{{alertname="{name}", alertstate="firing"}}) or vector(0)',
+        "expr": f'count(ALERTS{{alertname="CouchDB{name}", alertstate="firing"}}) or vector(0)',
         "eval_time": "20m",
         "exp_samples": [{"labels": "{}", "value": alerts}],
     }
     case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
-    (tmp_path / "test.yaml").write_text(
-        yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": [case]})
-    )
-    command = [promtool, "test", "rules", f"{tmp_path}/test.yaml"]
+    file = rules.with_name("test.yaml")
+    file.write_text(yaml.safe_dump({"rule_files": [rules.name], "tests": [case]}))
+    command = [promtool, "test", "rules", file]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr

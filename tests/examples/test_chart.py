@@ -3,7 +3,6 @@
 The tests render both, and check the objects, the hooks' events and the rejection of invalid values.
 """
 
-import json
 import re
 import shutil
 import textwrap
@@ -14,25 +13,19 @@ import yaml
 
 from couchdiscover import __version__
 from tests.support.manifests.examples import ROOT, container
-from tests.support.manifests.helm import (
-    CHART,
-    UUID,
-    assert_failed,
-    example_chart,
-    helm,
-    render,
-)
+from tests.support.manifests.helm import CHART, UUID, assert_failed, example_chart, helm, render
 from tests.support.manifests.jobs import play, play_module, pod_of
 from tests.support.manifests.validation import validate, violations
 from tests.support.setups.nodes import assert_ready
 
-pytestmark = pytest.mark.slow  # they download Helm
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # they download Helm
 
 BEFORE, AFTER = "db-couchdiscover-before", "db-couchdiscover-after"
 SECRETS = "db-couchdiscover-secrets"
 
 KEEP = "before-hook-creation"
 
+AFFINITY = "affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0]"
 EVERYTHING = [
     "cronJob.enabled=true",
     "imagePullSecrets[0].name=registry",
@@ -40,11 +33,8 @@ EVERYTHING = [
     "configMaps={settings}",
     "env[0].name=COUCHDISCOVER_ENSURE_DB,env[0].value=orders",
     "podLabels.team=data,podAnnotations.note=a,nodeSelector.disk=ssd,tolerations[0].operator=Exists",
-    "affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].weight=1",
-    "affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference"
-    ".matchExpressions[0].key=a",
-    "affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference"
-    ".matchExpressions[0].operator=Exists",
+    f"{AFFINITY}.weight=1,{AFFINITY}.preference.matchExpressions[0].key=a",
+    f"{AFFINITY}.preference.matchExpressions[0].operator=Exists",
 ]
 
 
@@ -113,11 +103,13 @@ def test_the_ways_past_a_refusal_are_values(example):
     assert options < {*pod_of(objects[f"Job/{BEFORE}"])["spec"]["containers"][0]["args"]}
 
 
-def test_the_example_renders_nothing_random(example, make_sandbox):
+def test_the_example_renders_nothing_random_and_deletes_no_volume(example, make_sandbox):
     """Argo CD renders it at each sync. A hook creates the keys that CouchDB's container reads."""
     objects, sandbox = render(example, UUID), make_sandbox(0)
     assert objects == render(example, UUID)
     assert not [name for name in objects if name.startswith("Secret/")]
+    retention = objects["StatefulSet/db-couchdb"]["spec"]["persistentVolumeClaimRetentionPolicy"]
+    assert set(retention.values()) == {"Retain"}
     assert play_module(sandbox, objects, f"Job/{SECRETS}")[0] == 0
     variables = container(pod_of(objects["StatefulSet/db-couchdb"]), "couchdb")["env"]
     keys = {
@@ -149,11 +141,6 @@ def test_the_example_refuses_the_values_of_the_official_chart(example):
     assert objects["StatefulSet/db-couchdb"]["spec"]["replicas"] == 5
 
 
-def test_no_volume_is_deleted(example):
-    spec = render(example, UUID)["StatefulSet/db-couchdb"]["spec"]
-    assert set(spec["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
-
-
 def test_an_upgrade_may_form_the_cluster():
     """After a failed installation, the next try is an upgrade."""
     text = helm("template", "db", str(CHART), "--is-upgrade").stdout
@@ -183,13 +170,6 @@ def test_a_tag_that_helm_reads_as_a_number(example, tmp_path, tag):
     (tmp_path / "values.yaml").write_text(f"couchdb:\n  image:\n    tag: {tag}\n")
     pod = pod_of(render(example, UUID, f"--values={tmp_path}/values.yaml")[f"Job/{BEFORE}"])
     assert f"--couchdb-version={tag}" in container(pod, "couchdiscover")["args"]
-
-
-def test_the_schema_has_all_values():
-    schema = json.loads((CHART / "values.schema.json").read_text())
-    values = yaml.safe_load((CHART / "values.yaml").read_text())
-    assert schema["properties"].keys() - {"global", "enabled"} == values.keys()
-    assert helm("lint", "--strict", str(CHART)).returncode == 0
 
 
 def test_the_longest_name_of_a_release():

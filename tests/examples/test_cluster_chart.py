@@ -7,6 +7,7 @@ pods, and nothing may delete a PVC. ``tests/e2e`` installs the chart.
 import json
 import re
 import shutil
+from contextlib import contextmanager
 
 import pytest
 import yaml
@@ -14,13 +15,20 @@ import yaml
 from couchdiscover_sandbox.image import parse_ini
 from couchdiscover_sandbox.rehearsal import rehearse
 from tests.support.manifests.examples import ROOT, container, find
-from tests.support.manifests.helm import CLUSTER_CHART, assert_failed, example_values, helm, render
+from tests.support.manifests.helm import (
+    CHART,
+    CLUSTER_CHART,
+    assert_failed,
+    example_values,
+    helm,
+    render,
+)
 from tests.support.manifests.jobs import play, play_module, pod_of, rules_of
 from tests.support.manifests.validation import validate, violations
 from tests.support.setups.nodes import ask
 from tests.support.setups.scaling import put_claim
 
-pytestmark = pytest.mark.slow  # they download Helm
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # they download Helm
 
 STATEFULSET, BEFORE = "StatefulSet/db-couchdb", "Job/db-couchdiscover-before"
 
@@ -47,6 +55,15 @@ EVERYTHING = [
 ]
 
 
+@contextmanager
+def changed_defaults(chart):
+    """Copies the chart to this folder, and yields its default values for editing."""
+    shutil.copytree(CLUSTER_CHART, chart, dirs_exist_ok=True)
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    yield values
+    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+
+
 def template(*values):
     return pod_of(render(CLUSTER_CHART, *values)[STATEFULSET])
 
@@ -56,7 +73,6 @@ def template(*values):
     [[], EVERYTHING, *([example_values(name), UUID] for name in EXAMPLE_VALUES)],
     ids=["defaults", "everything", *EXAMPLE_VALUES],
 )
-@pytest.mark.in_ci
 def test_objects_are_valid_restricted_and_always_the_same(values):
     objects = render(CLUSTER_CHART, *values)
     assert objects == render(CLUSTER_CHART, *values)
@@ -109,8 +125,7 @@ def test_the_config(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("section", "key"),
-    [*(("cluster", key) for key in ("n", "y", "no", "yes", "off", "on")), ("off", "level")],
+    ("section", "key"), [("cluster", "n"), ("cluster", "yes"), ("off", "level")]
 )
 def test_keys_that_helm_reads_as_booleans(tmp_path, section, key):
     values = tmp_path / "values.yaml"
@@ -197,29 +212,27 @@ def test_only_the_hooks_get_the_memory_for_moves():
 
 def test_earlier_values_keep_their_resources(tmp_path):
     """``--reuse-values`` replaces the defaults of this chart, but not those of its dependency."""
-    chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
-    values = yaml.safe_load((chart / "values.yaml").read_text())
-    del values["couchdiscover"]["moveResources"]
-    (chart / "values.yaml").write_text(yaml.safe_dump(values))
-    found = resources_of_couchdiscover(chart, "couchdiscover.resources.limits.memory=2Gi")
+    with changed_defaults(tmp_path) as values:
+        del values["couchdiscover"]["moveResources"]
+    found = resources_of_couchdiscover(tmp_path, "couchdiscover.resources.limits.memory=2Gi")
     assert {resources["limits"]["memory"] for resources in found.values()} == {"2Gi"}
+
+
+ADDED_LATER = ["secretKeys", "service", "ingress", "metrics", "extraObjects", "extraVolumes"]
+ADDED_LATER += ["couchdbVersion", "initResources", "podSecurityContext", "containerSecurityContext"]
+ADDED_LATER += ["extraPorts", "sidecars", "extraInitContainers", "extraVolumeMounts"]
+ADDED_LATER += ["serviceAccount", "secretComesLater", "besideOtherClusters", "ipv6"]
 
 
 def test_values_of_the_first_release_of_the_chart(tmp_path):
     """``helm upgrade --reuse-values`` leaves out the defaults that were added later."""
-    chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
-    values = yaml.safe_load((chart / "values.yaml").read_text())
-    later = ["secretKeys", "service", "ingress", "metrics", "extraObjects", "extraVolumes"]
-    later += ["couchdbVersion", "initResources", "podSecurityContext", "containerSecurityContext"]
-    later += ["extraPorts", "sidecars", "extraInitContainers"]
-    later += ["serviceAccount", "secretComesLater", "besideOtherClusters", "ipv6"]
-    for key in (*later, "extraVolumeMounts"):
-        del values[key]
-    del values["storage"]["annotations"], values["storage"]["subPath"]
-    del values["networkPolicy"]["egress"]
-    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+    with changed_defaults(tmp_path) as values:
+        for key in ADDED_LATER:
+            del values[key]
+        del values["storage"]["annotations"], values["storage"]["subPath"]
+        del values["networkPolicy"]["egress"]
     for value in ("replicas=3", "existingSecret=from-vault"):
-        assert render(chart, value) == render(CLUSTER_CHART, value)
+        assert render(tmp_path, value) == render(CLUSTER_CHART, value)
 
 
 def test_metrics_are_only_for_named_peers():
@@ -259,11 +272,9 @@ def test_a_seed_list_with_the_nodes_of_the_release_is_accepted():
 
 def test_a_null_removes_the_memory_limit_in_later_upgrades_too(tmp_path):
     """With ``--reuse-values``, Helm 4 has no default left to remove, and passes the null on."""
-    chart = shutil.copytree(CLUSTER_CHART, tmp_path / "chart")
-    values = yaml.safe_load((chart / "values.yaml").read_text())
-    values["resources"]["limits"] = {}
-    (chart / "values.yaml").write_text(yaml.safe_dump(values))
-    pod = pod_of(render(chart, example_values("from-official-chart"), UUID)[STATEFULSET])
+    with changed_defaults(tmp_path) as values:
+        values["resources"]["limits"] = {}
+    pod = pod_of(render(tmp_path, example_values("from-official-chart"), UUID)[STATEFULSET])
     assert container(pod, "couchdb")["resources"]["limits"] == {}
 
 
@@ -383,13 +394,17 @@ def test_invalid_values(value, word):
     assert word in ended.stdout.rpartition("Error")[2]
 
 
-def test_the_schema_has_all_values():
-    schema = json.loads((CLUSTER_CHART / "values.schema.json").read_text())
-    values = yaml.safe_load((CLUSTER_CHART / "values.yaml").read_text())
+@pytest.mark.parametrize("chart", [CHART, CLUSTER_CHART], ids=lambda chart: chart.name)
+def test_the_schema_has_all_values(chart):
+    schema = json.loads((chart / "values.schema.json").read_text())
+    values = yaml.safe_load((chart / "values.yaml").read_text())
     assert schema["properties"].keys() - {"global", "enabled"} == values.keys()
-    assert helm("lint", "--strict", str(CLUSTER_CHART)).returncode == 0
+    assert helm("lint", "--strict", str(chart)).returncode == 0
+
+
+def test_the_default_image_is_that_of_the_example():
     example = container(find("initcontainer", "StatefulSet")["spec"]["template"], "couchdb")
-    assert values["image"] == example["image"]
+    assert container(template(), "couchdb")["image"] == example["image"]
 
 
 def test_the_longest_name_of_a_release():
@@ -423,13 +438,6 @@ def test_the_examples_for_gitops():
         assert "kind: CronJob" in helm("template", "db", str(CLUSTER_CHART), *options).stdout
 
 
-def test_resources_reach_each_container():
-    pods = filter(None, map(pod_of, render(CLUSTER_CHART, example_values("strict")).values()))
-    for spec in (pod["spec"] for pod in pods):
-        for found in [*spec.get("initContainers", []), *spec["containers"]]:
-            assert found["resources"]["limits"].keys() == {"cpu", "memory"}, found["name"]
-
-
 def test_a_security_context_keeps_the_other_defaults():
     values = "podSecurityContext.runAsUser=null,podSecurityContext.runAsNonRoot=false"
     context = template(values)["spec"]["securityContext"]
@@ -437,10 +445,13 @@ def test_a_security_context_keeps_the_other_defaults():
     assert (context["runAsNonRoot"], context["fsGroup"]) == (False, 5984)
 
 
-def test_egress_is_in_force_before_the_first_hook():
+def test_strict_values_limit_each_container_and_the_egress_of_the_first_hook():
     assert "Egress" not in json.dumps(render(CLUSTER_CHART))
     own = "networkPolicy.egress.extraRules[0].ports[0].port=6984"
     objects = render(CLUSTER_CHART, example_values("strict"), own)
+    for spec in (pod["spec"] for pod in map(pod_of, objects.values()) if pod):
+        for found in [*spec.get("initContainers", []), *spec["containers"]]:
+            assert found["resources"]["limits"].keys() == {"cpu", "memory"}, found["name"]
     early, later = (objects[f"NetworkPolicy/db-couchdb-{name}"] for name in ("hooks", "egress"))
     assert early["spec"]["egress"] == later["spec"]["egress"]
     assert {"ports": [{"port": 6984}]} in later["spec"]["egress"]

@@ -2,7 +2,6 @@
 only with ``copyFiles``, and only for CouchDB's pods."""
 
 import re
-from typing import Any
 
 import pytest
 
@@ -10,11 +9,9 @@ from tests.support.manifests.helm import CLUSTER_CHART, UUID, example_chart, ren
 from tests.support.manifests.jobs import pod_of, rules_of
 from tests.support.manifests.validation import validate
 
-pytestmark = pytest.mark.slow  # they download Helm
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # they download Helm
 
 HOOKS = {"Job/db-couchdiscover-before", "Job/db-couchdiscover-after"}
-
-Objects = dict[str, Any]
 
 
 @pytest.fixture(scope="module", params=["couchdb-cluster", "example"])
@@ -36,14 +33,11 @@ def rules_by_workload(objects):
     }
 
 
-def test_files_are_not_copied_by_default(off_and_on):
-    off, _ = off_and_on
-    assert "pods/exec" not in str(off)
-    assert "--copy-files" not in str(off)
-
-
 def test_only_the_two_hooks_get_the_option_and_one_more_rule(off_and_on):
     off, on = off_and_on
+    assert "pods/exec" not in str(off)
+    assert "--copy-files" not in str(off)
+    assert on["StatefulSet/db-couchdb"] == off["StatefulSet/db-couchdb"], "no pod restarts"
     assert {name for name, obj in on.items() if "--copy-files" in str(obj)} == HOOKS
     before, after = rules_by_workload(off), rules_by_workload(on)
     assert {"StatefulSet/db-couchdb", "CronJob/db-couchdiscover"} < after.keys()
@@ -59,8 +53,3 @@ def test_the_rule_covers_only_pods_of_the_statefulset_even_beyond_its_replicas(o
     assert (rule["resources"], rule["verbs"]) == (["pods/exec"], ["get", "create"])
     assert all(re.fullmatch(r"db-couchdb-\d+", name) for name in rule["resourceNames"])
     assert {"db-couchdb-0", "db-couchdb-4", "db-couchdb-99"} < {*rule["resourceNames"]}
-
-
-def test_the_value_restarts_no_pod(off_and_on):
-    off, on = off_and_on
-    assert on["StatefulSet/db-couchdb"] == off["StatefulSet/db-couchdb"]

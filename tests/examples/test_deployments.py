@@ -26,7 +26,7 @@ from tests.support.manifests.jobs import play, play_module, pod_of
 from tests.support.manifests.validation import validate
 from tests.support.setups.nodes import ask
 
-pytestmark = pytest.mark.slow  # they download Helm
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # they download Helm
 
 SECRETS = "Job/db-couchdiscover-secrets"
 MOST_OBJECTS = ("databases={orders}", "networkPolicy.egress.enabled=true")

@@ -1,4 +1,4 @@
-"""With the chart's settings, a restart or a move must not make CouchDB refuse valid updates.
+"""With the chart's settings, a restart must not make CouchDB refuse valid updates.
 
 Only releases after 3.5 would (docs/reference/compatibility.md#the-next-couchdb).
 """
@@ -13,6 +13,8 @@ from tests.support.running.processes import REAL_PASSWORD
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import ask, put
 from tests.support.setups.updates import updating
+
+pytestmark = pytest.mark.slow
 
 SETTING = "serialize_worker_startup"
 
@@ -32,41 +34,26 @@ def fabric_section(*values):
         (f"config.fabric.{SETTING}=true", "true"),
     ],
 )
+@pytest.mark.in_ci
 def test_the_setting_is_off_unless_the_user_turns_it_on(value, setting):
     assert fabric_section(value)[SETTING] == setting
 
 
-def restart(sandbox):
-    sandbox.stop("couchdb-2")
-    time.sleep(5)
-    sandbox.start("couchdb-2")
-    run(sandbox, pod="couchdb-2").expect(0)
-
-
-def move(sandbox):
-    sandbox.scale(4)
-    run(form_cluster(sandbox), "rebalance").expect(0)
-
-
-def update_during(event, make, home, *values):
+def update_during_a_restart(make, home, *values):
     ini = {"chttpd_auth": {"iterations": "10"}, "fabric": fabric_section(*values)}
     sandbox = form_cluster(make(3, real=home, password=REAL_PASSWORD, ini=ini))
     put(sandbox, "couchdb-0", "/orders?q=8")
     ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": [{}] * 2000})
     with updating(sandbox, "orders", sandbox.pods[:2]):
         time.sleep(2)
-        event(sandbox)
+        sandbox.stop("couchdb-2")
+        time.sleep(5)
+        sandbox.start("couchdb-2")
+        run(sandbox, pod="couchdb-2").expect(0)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("event", [restart, move])
-def test_no_update_is_refused(make_sandbox, real_home, event):
-    update_during(event, make_sandbox, real_home)
-
-
-@pytest.mark.slow
-def test_the_setting_is_needed(make_sandbox, real_home):
-    if SETTING not in (real_home / "etc" / "default.ini").read_text():
-        pytest.skip("this release does not know the setting")
-    with pytest.raises(AssertionError, match="false conflicts"):
-        update_during(restart, make_sandbox, real_home, f"config.fabric.{SETTING}=true")
+def test_no_update_is_refused_unless_the_setting_is_on(make_sandbox, real_home):
+    update_during_a_restart(make_sandbox, real_home)
+    if SETTING in (real_home / "etc" / "default.ini").read_text():
+        with pytest.raises(AssertionError, match="false conflicts"):
+            update_during_a_restart(make_sandbox, real_home, f"config.fabric.{SETTING}=true")

@@ -26,6 +26,7 @@ PODS = [document for document in documents() if document.pod]
 
 
 @pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("document", documents(), ids=str)
 def test_manifests_are_valid_for_all_supported_versions(document):
     if "snapshot.storage" not in document.content["apiVersion"]:  # not part of Kubernetes

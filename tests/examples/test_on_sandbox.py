@@ -132,11 +132,11 @@ def test_a_pod_is_not_ready_before_its_membership_is_known(make_sandbox, tmp_pat
     assert is_ready(sandbox, "couchdb-1", tmp_path)
 
 
-@pytest.mark.moves
 @pytest.mark.slow
-def test_a_drained_pod_that_returns_is_not_ready_before_it_has_joined(newest_or_real, tmp_path):
+@pytest.mark.in_ci
+def test_a_drained_pod_that_returns_is_not_ready_before_it_has_joined(make_sandbox, tmp_path):
     """Its old volume has the shard maps of the time when it was drained."""
-    sandbox = form_cluster(newest_or_real(4))
+    sandbox = form_cluster(make_sandbox(4))
     assert run(sandbox, "drain", "--replicas", "3").code == 0
     volume = sandbox.volume("couchdb-3")
     sandbox.scale(3)

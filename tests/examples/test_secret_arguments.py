@@ -96,7 +96,7 @@ def test_no_command_has_a_secret_in_its_arguments():
         "helm upgrade db chart --set adminPassword=abc",
     ],
 )
-def test_a_planted_secret_is_found(command: str) -> None:
+def test_a_planted_secret_is_found(command):
     assert exposed_secrets(command)
 
 

@@ -14,6 +14,7 @@ import tomllib
 
 import pytest
 
+from tests.support.cases import cases
 from tests.support.manifests.examples import ROOT
 from tools.site import scripts
 from tools.site.sources import copy_pages
@@ -103,15 +104,12 @@ def test_a_page_looks_as_on_github(tmp_path):
     assert "This deletes data." in start["text"]
 
 
-@pytest.mark.parametrize(
-    ("page", "message"),
-    [
-        pytest.param("[a](missing.md)", "page does not exist", id="link"),
-        pytest.param("[a](design.md#missing)", "anchor does not exist", id="anchor"),
-        pytest.param("<details>\n\n[a](#b)\n\n</details>", "anchor does not exist", id="details"),
-        pytest.param("Delete <pod> now.", "tutorial.md: <pod> is not closed", id="placeholder"),
-        pytest.param("<details>\n**Bold**\n</details>", "raw Markdown", id="no blank line"),
-    ],
+@cases(
+    ("link", "[a](missing.md)", "page does not exist"),
+    ("anchor", "[a](design.md#missing)", "anchor does not exist"),
+    ("details", "<details>\n\n[a](#b)\n\n</details>", "anchor does not exist"),
+    ("placeholder", "Delete <pod> now.", "tutorial.md: <pod> is not closed"),
+    ("no blank line", "<details>\n**Bold**\n</details>", "raw Markdown"),
 )
 def test_a_broken_page_fails_the_build(tmp_path, page, message):
     ended = build(tmp_path, page)

@@ -8,20 +8,17 @@ import base64
 import copy
 import json
 import shutil
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 import yaml
 
-from couchdiscover_sandbox.conda import UnavailableError
 from tests.e2e.cluster.programs import HELM_3
-from tests.support.manifests.helm import CLUSTER_CHART, example_values, program, render
+from tests.support.manifests.helm import CLUSTER_CHART, example_values, render
 from tests.support.manifests.jobs import rules_of
 from tests.support.stubs.lookups import FakeCluster
 
-Objects = dict[str, Any]
-Change = Callable[[Objects], object]
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # they download Helm
 
 CREDENTIALS, DRAIN, JOIN = ALL = ("secrets", "before", "after")
 """The last words of the Jobs' names."""
@@ -40,10 +37,6 @@ _INSTALLED: dict[tuple[str, ...], list[Any]] = {}
 @pytest.fixture
 def cluster(loop, tmp_path):
     """An empty namespace."""
-    try:
-        program()
-    except UnavailableError as error:  # the usual tests must pass without a network
-        pytest.skip(f"cannot download Helm: {error}")
     return FakeCluster(loop, tmp_path)
 
 
@@ -287,7 +280,6 @@ def test_the_receipt_is_removed_first_and_written_last(cluster):
     assert {"pre-upgrade", "pre-rollback"} <= {*removal["annotations"]["helm.sh/hook"].split(",")}
 
 
-@pytest.mark.slow  # it downloads a second Helm
 def test_helm_3_reads_only_what_a_deployer_must_be_allowed_to_read(cluster):
     """A deployer needs each permission that the chart's Roles grant. Unlike Helm 4, Helm 3 sends no
     requests of its own here."""

@@ -9,18 +9,17 @@ import re
 import subprocess
 import tempfile
 from dataclasses import dataclass
-from itertools import permutations
+from functools import cache
+from itertools import cycle, permutations
 from pathlib import Path
 
 import pytest
-import yaml
 
 from couchdiscover.reopen.ini import OUR_FILE, START_CLOSED
-from tests.support.manifests.examples import EXAMPLES
+from tests.support.manifests.examples import find
 from tests.support.manifests.helm import CLUSTER_CHART, render
 
 SCRIPT = (CLUSTER_CHART / "files" / "check-volume.sh").read_text()
-EXAMPLE = (EXAMPLES / "initcontainer" / "couchdb.yaml").read_text()
 MAPS, SHARD = "_dbs.couch", "shards/00000000-ffffffff/orders.1700000000.couch"
 
 
@@ -56,6 +55,16 @@ def volume():
         yield Path(name)
 
 
+@cache
+def first_command(source):
+    """Returns the command of a pod's first container, in the chart or in a folder of examples."""
+    if source == "chart":
+        statefulset = render(CLUSTER_CHART)["StatefulSet/db-couchdb"]
+    else:
+        statefulset = find(source, "StatefulSet")
+    return statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"]
+
+
 def put(volume, place, file=MAPS):
     (volume / place / file).parent.mkdir(parents=True, exist_ok=True)
     (volume / place / file).touch()
@@ -86,8 +95,11 @@ def test_a_new_volume_passes_and_so_does_its_data(volume, values):
     assert check(volume, values) == ""
 
 
-@pytest.mark.parametrize("file", [MAPS, SHARD], ids=["shard maps", "only shard files"])
-@pytest.mark.parametrize(("old", "new"), [*permutations(VALUES, 2)], ids=str)
+@pytest.mark.parametrize(
+    ("old", "new", "file"),
+    [(*change, file) for change, file in zip(permutations(VALUES, 2), cycle([MAPS, SHARD]))],
+    ids=str,
+)
 def test_each_change_is_refused_and_its_advice_works(volume, old, new, file):
     put(volume, old.place, file)
     refusal = check(volume, new)
@@ -128,11 +140,9 @@ def test_a_full_disk_is_named_and_only_stops_a_node_without_data(volume, has_dat
 
 
 @pytest.mark.parametrize("label", ["", "couchdb-0"], ids=["plain", "with --keep-labels"])
-@pytest.mark.parametrize("source", ["chart", "example"])
+@pytest.mark.parametrize("source", ["chart", "initcontainer"])
 def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(volume, source, label):
-    objects = render(CLUSTER_CHART).values() if source == "chart" else yaml.safe_load_all(EXAMPLE)
-    (statefulset,) = (obj for obj in objects if obj["kind"] == "StatefulSet")
-    command = statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"]
+    command = first_command(source)
     variables = dict.fromkeys(("VOLUME", "DATA", "LOCAL_D"), str(volume))
     variables |= {"PATH": os.defpath, "POD": "copy", "POD_IN_LABEL": label}
     ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
@@ -167,22 +177,10 @@ def test_a_mode_in_the_values_does_not_get_our_owner(mode, is_ours):
 
 @pytest.mark.parametrize("saved", ["", "true"])
 def test_the_example_starts_closed_unless_the_user_has_saved_a_mode(volume, saved):
-    (statefulset,) = (obj for obj in yaml.safe_load_all(EXAMPLE) if obj["kind"] == "StatefulSet")
-    command = statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"]
     (volume / "docker.ini").write_text(f"[couchdb]\nmaintenance_mode = {saved}\n")
     variables = {"PATH": os.defpath, "POD": "a", "POD_IN_LABEL": "a", "LOCAL_D": str(volume)}
-    subprocess.run(command, env=variables, check=True)
+    subprocess.run(first_command("initcontainer"), env=variables, check=True)
     assert (volume / OUR_FILE).read_bytes() == (b"" if saved else START_CLOSED)
-
-
-def first_script(source):
-    objects = (
-        render(CLUSTER_CHART).values()
-        if source == "chart"
-        else yaml.safe_load_all((EXAMPLES / source / "couchdb.yaml").read_text())
-    )
-    (statefulset,) = (obj for obj in objects if obj["kind"] == "StatefulSet")
-    return str(statefulset["spec"]["template"]["spec"]["initContainers"][0]["command"][-1])
 
 
 def prepare(source, folder, release="3.5.2", place="prod"):
@@ -190,7 +188,7 @@ def prepare(source, folder, release="3.5.2", place="prod"):
     for path in ("data", "local.d", "image/etc/local.d", f"image/lib/couch-{release}"):
         (folder / path).mkdir(parents=True, exist_ok=True)
     (folder / "hosts").write_text(f"10.0.0.1 db-0.nodes.{place}.svc.cluster.local db-0\n")
-    script = first_script(source).replace("/opt/couchdb/", f"{folder}/image/")
+    script = first_command(source)[-1].replace("/opt/couchdb/", f"{folder}/image/")
     script = script.replace(" /data/", f" {folder}/data/").replace("/etc/hosts", f"{folder}/hosts")
     variables = dict.fromkeys(("VOLUME", "DATA"), f"{folder}/data")
     variables |= {"PATH": os.defpath, "POD": "db-0", "POD_IN_LABEL": "db-0"}

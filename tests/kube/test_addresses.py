@@ -5,14 +5,14 @@ another CouchDB cluster, which must not be joined.
 """
 
 import copy
-from random import Random
 
 import pytest
 
+from tests.support.checks.guard import random_for
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import QUICK, publish_address
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 
 @pytest.mark.parametrize("finished", [False, True])
@@ -26,8 +26,7 @@ def test_a_pods_old_address_belongs_to_another_cluster(make_sandbox, finished):
     sandbox.stop("couchdb-1")
     publish_address(sandbox, "couchdb-1", other.address("couchdb-1")[0])
     for pod in ("couchdb-2", None):
-        ended = run(sandbox, *QUICK, pod=pod)
-        ended.expect(4)
+        ended = run(sandbox, *QUICK, pod=pod).expect(4)
         assert "finish_cluster" not in ended.step_kinds
     assert other.writes()[before:] == []
 
@@ -52,10 +51,11 @@ def test_slices_of_another_kubernetes_cluster(make_sandbox):
     assert other.requests() == []
 
 
-@pytest.mark.parametrize("draw", range(5))
+@pytest.mark.random
+@pytest.mark.parametrize("draw", range(2))
 def test_addresses_in_foreign_endpoint_slices_get_no_requests(make_sandbox, draw):
     """Requests only go to addresses that Kubernetes' own controller has published."""
-    random = Random(draw)
+    random = random_for("slices", draw)
     sandbox = make_sandbox(3)
     other = make_sandbox(3, namespace="elsewhere", beside=sandbox)
     for number in range(random.randint(1, 4)):

@@ -6,7 +6,6 @@ Kubernetes objects. The tests use objects that were recorded from a real API ser
 
 import re
 import socket
-from typing import Any
 
 import pytest
 
@@ -21,6 +20,7 @@ from couchdiscover.kube.topology import Topology
 from couchdiscover.settings import Scope, Settings
 from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.kubernetes import kubeconfig
+from tests.support.cases import cases
 from tests.support.setups.kubernetes import KubernetesApi
 from tests.support.stubs.api import connect_kube
 from tests.support.stubs.recorded import recorded
@@ -28,8 +28,6 @@ from tests.support.stubs.recorded import recorded
 PASSWORD = "s3cret-Pa$$ wörd"
 OWN = PodIdentity("couchdb-1", "couchdb", 1)
 PUBLISHED = {"couchdb-0": "10.244.0.12", "couchdb-1": "10.244.0.11", "couchdb-2": "10.244.0.13"}
-
-Object = dict[str, Any]
 
 
 class Environment:
@@ -111,89 +109,53 @@ def rolling(strategy, **status):
 def init(*command):
     """An initContainer with couchdiscover's image, which runs in the pod itself."""
     container = {"name": "setup", "image": "example.com/couchdiscover:1", "command": command}
-    return {"own": True, "spec": {"template": {"spec": {"initContainers": [container]}}}}
+    return {"spec": {"template": {"spec": {"initContainers": [container]}}}}
 
 
-@pytest.mark.parametrize(
-    ("changes", "expected"),
-    [
-        pytest.param(
-            {}, {"service": "couchdb", "warnings": (), "rollout": False}, id="as recorded"
-        ),
-        pytest.param(
-            {"size": 2},
-            {"first": "couchdb-0", "excess_pods": ("couchdb-2",)},
-            id="a smaller size as an option",
-        ),
-        pytest.param(
-            {"env": literals(COUCHDB_CLUSTER_SIZE="2")},
-            {"excess_pods": ("couchdb-2",)},
-            id="a smaller size as a variable",
-        ),
-        pytest.param(
-            {"env": literals(COUCHDB_CLUSTER_SIZE="${N}")},
-            "Invalid value of COUCHDB_CLUSTER_SIZE",
-            id="an invalid size",
-        ),
-        pytest.param(
-            {"spec": {"replicas": 2, "ordinals": {"start": 1}}},
-            {"departing_pods": ("couchdb-0",)},
-            id="ordinals start at 1",
-        ),
-        pytest.param({"spec": {"replicas": -1}}, "has -1 replicas", id="negative replicas"),
-        pytest.param(
-            {"spec": {"replicas": "three"}}, "invalid StatefulSet", id="replicas as a word"
-        ),
-        pytest.param(
-            {"spec": {"serviceName": "../x"}}, "spec.serviceName", id="an invalid serviceName"
-        ),
-        pytest.param(
-            {"env": []}, {"secret_intended": False, "lacks_cookie": True}, id="no variables"
-        ),
-        pytest.param(
-            {"env": [from_secret("COUCHDB_SECRET", "no", optional=True)]},
-            {"secret_intended": False},
-            id="an optional secret is missing",
-        ),
-        pytest.param(rolling({}), {"rollout": True, "created_count": 3}, id="a rollout"),
-        pytest.param(
-            rolling({"rollingUpdate": {"partition": 1}}),
-            {"rollout": False},
-            id="a partitioned rollout",
-        ),
-        pytest.param(
-            rolling({}, observedGeneration=None),
-            {"rollout": False, "created_count": None},
-            id="no observed generation",
-        ),
-        pytest.param(
-            init("sh", "-c", "until /opt/bin/couchdiscover; do sleep 1; done"),
-            "would wait forever",
-            id="an init container runs run",
-        ),
-        pytest.param(
-            init("cp", "/usr/local/bin/couchdiscover", "/shared"),
-            {"service": "couchdb"},
-            id="an init container copies the program",
-        ),
-        pytest.param(
-            init("couchdiscover", "check", "--wait"),
-            {"service": "couchdb"},
-            id="an init container runs check",
-        ),
-    ],
+EXCESS = {"first": "couchdb-0", "excess_pods": ("couchdb-2",)}
+FROM_1 = {"spec": {"replicas": 2, "ordinals": {"start": 1}}}
+OPTIONAL = from_secret("COUCHDB_SECRET", "no", optional=True)
+
+
+@cases(
+    ("as recorded", {}, {"service": "couchdb", "warnings": (), "rollout": False}),
+    ("a smaller size", {"env": literals(COUCHDB_CLUSTER_SIZE="2")}, EXCESS),
+    ("ordinals start at 1", FROM_1, {"departing_pods": ("couchdb-0",)}),
+    ("no variables", {"env": []}, {"secret_intended": False, "lacks_cookie": True}),
+    ("an optional secret is missing", {"env": [OPTIONAL]}, {"secret_intended": False}),
+    ("a rollout", rolling({}), {"rollout": True, "created_count": 3}),
+    ("a partitioned rollout", rolling({"rollingUpdate": {"partition": 1}}), {"rollout": False}),
+    (
+        "not counted",
+        rolling({}, observedGeneration=None),
+        {"rollout": False, "created_count": None},
+    ),
+    ("an init container copies us", init("cp", "/usr/local/bin/couchdiscover", "/shared"), {}),
+    ("an init container runs check", init("couchdiscover", "check", "--wait"), {}),
 )
-def test_the_statefulset_and_options_yield_a_topology_or_an_error(kubernetes, changes, expected):
-    """``expected`` has values of the topology, or a part of the error message."""
-    patch = {key: value for key, value in changes.items() if key in ("env", "spec", "status")}
+def test_the_statefulset_yields_a_topology(kubernetes, patch, expected):
     kubernetes.change(**patch)
-    discovery = kubernetes.discover(**{key: changes[key] for key in changes.keys() - patch})
-    if isinstance(expected, str):
-        with pytest.raises(CouchdiscoverError, match=expected):
-            discovery.topology()
-    else:
-        topology = discovery.topology()
+    for own in (False, True):
+        topology = kubernetes.discover(own=own).topology()
         assert {key: getattr(topology, key) for key in expected} == expected
+
+
+def test_a_smaller_size_as_an_option(kubernetes):
+    topology = kubernetes.discover(size=2).topology()
+    assert {key: getattr(topology, key) for key in EXCESS} == EXCESS
+
+
+@cases(
+    ("a size", {"env": literals(COUCHDB_CLUSTER_SIZE="${N}")}, "Invalid value of COUCHDB_CLUSTER"),
+    ("negative replicas", {"spec": {"replicas": -1}}, "has -1 replicas"),
+    ("replicas as a word", {"spec": {"replicas": "three"}}, "invalid StatefulSet"),
+    ("a serviceName", {"spec": {"serviceName": "../x"}}, "spec.serviceName"),
+    ("run", init("sh", "-c", "until /opt/bin/couchdiscover; do sleep 1; done"), "wait forever"),
+)
+def test_an_invalid_statefulset_is_refused(kubernetes, patch, message):
+    kubernetes.change(**patch)
+    with pytest.raises(CouchdiscoverError, match=message):
+        kubernetes.discover(own=True).topology()
 
 
 def test_a_template_with_which_no_pod_can_start(kubernetes):
@@ -259,23 +221,16 @@ def refuses_container(discovery):
     return False
 
 
-@pytest.mark.parametrize(
-    ("fields", "is_refused"),
-    [
-        pytest.param({}, True, id="the image's own command"),
-        pytest.param({"args": ["run", "--timeout=1m"]}, True, id="arguments"),
-        pytest.param({"command": ["python3", "-m", "couchdiscover"]}, True, id="a module"),
-        pytest.param({"command": ["sh", "-c", "exec couchdiscover run\n"]}, True, id="a shell"),
-        pytest.param(
-            {"command": ["sh", "-c", "couchdiscover run && sleep infinity"]}, False, id="a wrapper"
-        ),
-        pytest.param({"command": ["sleep", "infinity"]}, False, id="idle tools"),
-        pytest.param({"args": ["check"]}, False, id="another command"),
-    ],
+@cases(
+    ("the image's own command", {}, True),
+    ("arguments", {"args": ["run", "--timeout=1m"]}, True),
+    ("a module", {"command": ["python3", "-m", "couchdiscover"]}, True),
+    ("a shell", {"command": ["sh", "-c", "exec couchdiscover run\n"]}, True),
+    ("a wrapper", {"command": ["sh", "-c", "couchdiscover run && sleep infinity"]}, False),
+    ("idle tools", {"command": ["sleep", "infinity"]}, False),
+    ("another command", {"args": ["check"]}, False),
 )
-def test_run_as_an_ordinary_container(
-    kubernetes: Environment, fields: Object, is_refused: bool
-) -> None:
+def test_run_as_an_ordinary_container(kubernetes, fields, is_refused):
     add_container(kubernetes, "containers", **fields)
     assert refuses_container(kubernetes.discover(own=True)) is is_refused
     assert not refuses_container(kubernetes.discover()), "a Job"
@@ -286,14 +241,11 @@ def test_run_as_a_native_sidecar(kubernetes):
     assert refuses_container(kubernetes.discover(own=True))
 
 
-@pytest.mark.parametrize(
-    ("rollout", "is_refused"),
-    [
-        pytest.param(rolling({}, updatedReplicas=1), False, id="an old pod"),
-        pytest.param(rolling({}, updatedReplicas=2), True, id="a new pod"),
-        pytest.param(rolling({"type": "OnDelete"}, updatedReplicas=2), False, id="OnDelete"),
-        pytest.param(rolling({}, updatedReplicas=3, observedGeneration=0), False, id="not counted"),
-    ],
+@cases(
+    ("an old pod", rolling({}, updatedReplicas=1), False),
+    ("a new pod", rolling({}, updatedReplicas=2), True),
+    ("OnDelete", rolling({"type": "OnDelete"}, updatedReplicas=2), False),
+    ("not counted", rolling({}, updatedReplicas=3, observedGeneration=0), False),
 )
 def test_an_ordinary_container_during_a_rollout(kubernetes, rollout, is_refused):
     """In an old pod, this process could be an initContainer. It runs in the second of three."""
@@ -324,7 +276,7 @@ def only_endpoints(kubernetes, name):
     """Forbids what a Role for 0.2.4 does not grant. Puts recorded Endpoints, and returns them."""
     kubernetes.api.forbid("list", "endpointslices")
     kubernetes.api.forbid("get", "services")
-    endpoints: Object = recorded(name)
+    endpoints = recorded(name)
     endpoints["metadata"] = {"name": "couchdb", "namespace": "couch"}
     kubernetes.api.put(endpoints)
     return endpoints
@@ -449,95 +401,55 @@ OURS = {"COUCHDB_ADMIN_USER": "ours", "COUCHDB_ADMIN_PASS": "ours-pw"}
 ADMIN = from_secret("COUCHDB_USER", "adminUsername")
 
 
-@pytest.mark.parametrize(
-    ("own", "env", "expected"),
-    [
-        pytest.param(OURS | OFFICIAL, [], "ours:ours-pw", id="our variables come first"),
-        pytest.param(
-            OFFICIAL,
-            literals(**OURS),
-            "image:image-pw",
-            id="our environment comes before the container",
-        ),
-        pytest.param(
-            {},
-            literals(**OFFICIAL, COUCHDB_ADMIN_USER="half"),
-            "image:image-pw",
-            id="an incomplete pair in the container",
-        ),
-        pytest.param(
-            OFFICIAL | {"COUCHDB_PASSWORD": ""},
-            literals(**OURS),
-            re.compile("has COUCHDB_USER, but its COUCHDB_PASSWORD is missing or empty"),
-            id="an empty password",
-        ),
-        pytest.param(
-            {"COUCHDB_PASSWORD": "x"},
-            None,
-            re.compile("has COUCHDB_PASSWORD, but its COUCHDB_USER is missing or empty"),
-            id="a password without a user",
-        ),
-        pytest.param(
-            OFFICIAL | {"COUCHDB_PASSWORD_FILE": "/lost", "COUCHDB_ADMIN_PASS_FILE": "/"},
-            None,
-            re.compile("Cannot read / .*: Is a directory"),
-            id="an unreadable file",
-        ),
-        pytest.param({}, None, f"admin:{PASSWORD}", id="from a Secret, as recorded"),
-        # as the kubelet resolves variables
-        pytest.param(
-            {}, [ADMIN, *literals(COUCHDB_PASSWORD="$1-$$-")], "admin:$1-$-", id="dollar signs"
-        ),
-        pytest.param(
-            {},
-            [*literals(**OFFICIAL), from_secret("COUCHDB_USER", "no", optional=True)],
-            "image:image-pw",
-            id="an optional key is missing",
-        ),
-        pytest.param(
-            {},
-            [],
-            re.compile("neither couchdiscover nor container couchdb has"),
-            id="no credentials",
-        ),
-        pytest.param(
-            {"COUCHDB_USER": "a:b", "COUCHDB_PASSWORD": "x"},
-            None,
-            re.compile("no colon"),
-            id="a colon in the user name",
-        ),
-        pytest.param(
-            {},
-            [from_secret("COUCHDB_USER", "no")],
-            re.compile("Secret couchdb has no key 'no'"),
-            id="a key is missing",
-        ),
-        pytest.param(
-            {},
-            [from_secret("COUCHDB_USER", name="../x")],
-            re.compile("Invalid Secret name '../x'"),
-            id="an invalid Secret name",
-        ),
-        pytest.param(
-            {},
-            [from_secret("COUCHDB_USER", name="later")],
-            re.compile("Cannot find secrets/later"),
-            id="the Secret is missing",
-        ),
-    ],
+OPTIONAL_USER = from_secret("COUCHDB_USER", "no", optional=True)
+
+
+@cases(
+    ("our variables come first", OURS | OFFICIAL, [], "ours:ours-pw"),
+    ("our environment comes before the container", OFFICIAL, literals(**OURS), "image:image-pw"),
+    ("an incomplete pair", {}, literals(**OFFICIAL, COUCHDB_ADMIN_USER="half"), "image:image-pw"),
+    ("from a Secret, as recorded", {}, None, f"admin:{PASSWORD}"),
+    # as the kubelet resolves variables
+    ("dollar signs", {}, [ADMIN, *literals(COUCHDB_PASSWORD="$1-$$-")], "admin:$1-$-"),
+    ("an optional key is missing", {}, [*literals(**OFFICIAL), OPTIONAL_USER], "image:image-pw"),
 )
 def test_credentials_come_from_our_variables_or_the_statefulset(kubernetes, own, env, expected):
     kubernetes.change(env=env)
-    discovery = kubernetes.discover(environment=own)
-    if isinstance(expected, re.Pattern):
-        with pytest.raises(CouchdiscoverError, match=expected):
-            discovery.credentials()
-        return
-    credentials = discovery.credentials()
+    credentials = kubernetes.discover(environment=own).credentials()
     assert f"{credentials.user}:{credentials.password}" == expected
     assert credentials.password not in repr(credentials)
     if credentials.user in own.values():
         assert kubernetes.api.requests == []
+
+
+UNREADABLE = {"COUCHDB_PASSWORD_FILE": "/lost", "COUCHDB_ADMIN_PASS_FILE": "/"}
+
+
+@cases(
+    (
+        "an empty password",
+        OFFICIAL | {"COUCHDB_PASSWORD": ""},
+        "its COUCHDB_PASSWORD is missing or",
+    ),
+    ("no user", {"COUCHDB_PASSWORD": "x"}, "has COUCHDB_PASSWORD, but its COUCHDB_USER is missing"),
+    ("an unreadable file", OFFICIAL | UNREADABLE, "Cannot read / .*: Is a directory"),
+    ("a colon in the user name", {"COUCHDB_USER": "a:b", "COUCHDB_PASSWORD": "x"}, "no colon"),
+)
+def test_the_container_does_not_stand_in_for_our_invalid_credentials(kubernetes, own, message):
+    with pytest.raises(CouchdiscoverError, match=message):
+        kubernetes.discover(environment=own).credentials()
+
+
+@cases(
+    ("no credentials", [], "neither couchdiscover nor container couchdb has"),
+    ("a key is missing", [from_secret("COUCHDB_USER", "no")], "Secret couchdb has no key 'no'"),
+    ("an invalid name", [from_secret("COUCHDB_USER", name="../x")], "Invalid Secret name '../x'"),
+    ("no Secret", [from_secret("COUCHDB_USER", name="later")], "Cannot find secrets/later"),
+)
+def test_unusable_credentials_of_the_container(kubernetes, env, message):
+    kubernetes.change(env=env)
+    with pytest.raises(CouchdiscoverError, match=message):
+        kubernetes.discover().credentials()
 
 
 def test_a_byte_order_mark_is_kept_and_named(kubernetes, tmp_path):
@@ -563,71 +475,28 @@ def password(value):
     return {"name": "COUCHDB_PASSWORD", "value": value}
 
 
-@pytest.mark.parametrize(
-    ("env", "expected"),
-    [
-        pytest.param(
-            [*literals(A="a", B="$(A)b"), password("$(B)-$(A)")], "ab-a", id="nested references"
-        ),
-        pytest.param(
-            [*literals(A="a"), password("x$$(A)$$$(A)")], "x$(A)$a", id="escaped references"
-        ),
-        pytest.param(
-            [*literals(A="$$(B)", B="b"), password("x$(A)")], "x$(B)", id="replaced only once"
-        ),
-        pytest.param([password("x$(A)"), *literals(A="later")], "x$(A)", id="defined later"),
-        pytest.param(
-            [*literals(A="1"), password("$(A)"), *literals(A="2")], "1", id="defined again later"
-        ),
-        pytest.param(
-            [password("a"), password("$(COUCHDB_PASSWORD)b")], "ab", id="a reference to itself"
-        ),
-        pytest.param(
-            [*literals(A=""), password("x$(A)$()$(A$$")],
-            "x$()$(A$",
-            id="empty and malformed references",
-        ),
-        pytest.param(
-            [from_secret("A", "adminPassword"), password("$(A)!")],
-            f"{PASSWORD}!",
-            id="from a Secret",
-        ),
-        pytest.param(
-            [from_secret("A", "no", optional=True), password("x$(A)")],
-            "x$(A)",
-            id="an optional key is missing",
-        ),
-        pytest.param([password("$(FROM_KEY)")], "a$(COUCHDB_USER)$$", id="from envFrom"),
-        pytest.param(
-            [from_field("A", "metadata.namespace"), password("$(A)")], "couch", id="the namespace"
-        ),
-        pytest.param([from_field("A", "status.podIP"), password("a")], "a", id="an unused field"),
-        pytest.param(
-            [from_field("A", "status.podIP"), password("$(A)")],
-            re.compile("on status.podIP"),
-            id="the pod IP",
-        ),
-        pytest.param(
-            [from_field("A", "metadata.name"), password("$(A)")],
-            re.compile("on metadata.name"),
-            id="the pod name",
-        ),
-        pytest.param(
-            [password("$(DB_SERVICE_HOST)")],
-            re.compile("variable of a Service"),
-            id="the host of a Service",
-        ),
-        pytest.param(
-            [password("$(DB_PORT_5984_TCP_ADDR)")],
-            re.compile("variable of a Service"),
-            id="the port of a Service",
-        ),
-        pytest.param(
-            [*literals(DB_PORT="1"), password("$(DB_PORT)")],
-            "1",
-            id="defined, but named like a port",
-        ),
-    ],
+@cases(
+    ("nested references", [*literals(A="a", B="$(A)b"), password("$(B)-$(A)")], "ab-a"),
+    ("escaped references", [*literals(A="a"), password("x$$(A)$$$(A)")], "x$(A)$a"),
+    ("replaced only once", [*literals(A="$$(B)", B="b"), password("x$(A)")], "x$(B)"),
+    ("defined later", [password("x$(A)"), *literals(A="later")], "x$(A)"),
+    ("defined again later", [*literals(A="1"), password("$(A)"), *literals(A="2")], "1"),
+    ("a reference to itself", [password("a"), password("$(COUCHDB_PASSWORD)b")], "ab"),
+    ("empty and malformed references", [*literals(A=""), password("x$(A)$()$(A$$")], "x$()$(A$"),
+    ("from a Secret", [from_secret("A", "adminPassword"), password("$(A)!")], f"{PASSWORD}!"),
+    (
+        "an optional key is missing",
+        [from_secret("A", "no", optional=True), password("x$(A)")],
+        "x$(A)",
+    ),
+    ("from envFrom", [password("$(FROM_KEY)")], "a$(COUCHDB_USER)$$"),
+    ("the namespace", [from_field("A", "metadata.namespace"), password("$(A)")], "couch"),
+    ("an unused field", [from_field("A", "status.podIP"), password("a")], "a"),
+    ("the IP", [from_field("A", "status.podIP"), password("$(A)")], re.compile("on status.podIP")),
+    ("the name", [from_field("A", "metadata.name"), password("$(A)")], re.compile("metadata.name")),
+    ("a host", [password("$(DB_SERVICE_HOST)")], re.compile("variable of a Service")),
+    ("a port", [password("$(DB_PORT_5984_TCP_ADDR)")], re.compile("variable of a Service")),
+    ("defined, but named like a port", [*literals(DB_PORT="1"), password("$(DB_PORT)")], "1"),
 )
 def test_references_to_other_variables(kubernetes, env, expected):
     """The Secret ``unused`` does not exist, so a request for it would fail."""
@@ -694,56 +563,38 @@ def test_the_cookie_variable_of_the_predecessor(kubernetes):
     assert "Set COUCHDB_ERLANG_COOKIE instead" in warning
 
 
-@pytest.mark.parametrize(
-    ("changes", "lacks_cookie"),
-    [
-        pytest.param({"env": literals(ERLANG_COOKIE="c")}, True, id="an unused variable"),
-        pytest.param(
-            {"env": literals(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie $(ERLANG_COOKIE)")},
-            False,
-            id="a variable in ERL_FLAGS",
-        ),
-        pytest.param(
-            {"env": literals(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie a -setcookie a")},
-            True,
-            id="an unused variable and -setcookie twice",
-        ),
-        pytest.param(
-            {"env": literals(ERLANG_COOKIE="c"), "args": ["start ${ERLANG_COOKIE}"]},
-            False,
-            id="a variable in args",
-        ),
-        pytest.param({}, True, id="nothing"),
-        pytest.param(
-            {"env": literals(COUCHDB_ERLANG_COOKIE="c", ERL_FLAGS="-setcookie a -setcookie a")},
-            False,
-            id="the official variable and -setcookie twice",
-        ),
-        pytest.param({"env": literals(ERL_FLAGS="-setcookie a")}, False, id="-setcookie once"),
-        pytest.param(
-            {"env": literals(ERL_FLAGS="-setcookie a -setcookie a")}, True, id="-setcookie twice"
-        ),
-        pytest.param({"env": [from_secret("ERL_FLAGS")]}, False, id="ERL_FLAGS from a Secret"),
-        pytest.param(
-            {"env": [from_secret("COUCHDB_USER")]}, True, id="another variable from a Secret"
-        ),
-        pytest.param({"envFrom": [{"secretRef": {"name": "couchdb"}}]}, False, id="envFrom"),
-        pytest.param({"args": ["-args_file", "/flags"]}, False, id="-args_file"),
-        pytest.param({"image": "bitnami/couchdb:3"}, False, id="another image"),
-        pytest.param(
-            {"volumeMounts": [{"mountPath": "/opt/couchdb/etc"}]}, False, id="etc is mounted"
-        ),
-        pytest.param(
-            {"volumeMounts": [{"mountPath": "/opt/couchdb/etc/vm.args"}]},
-            False,
-            id="vm.args is mounted",
-        ),
-        pytest.param(
-            {"volumeMounts": [{"mountPath": "/opt/couchdb/etc/local.d"}]},
-            True,
-            id="local.d is mounted",
-        ),
-    ],
+def variables(**values):
+    return {"env": literals(**values)}
+
+
+def mounting(path):
+    return {"volumeMounts": [{"mountPath": f"/opt/couchdb/{path}"}]}
+
+
+TWICE = "-setcookie a -setcookie a"
+
+
+@cases(
+    ("an unused variable", variables(ERLANG_COOKIE="c"), True),
+    ("in ERL_FLAGS", variables(ERLANG_COOKIE="c", ERL_FLAGS="-setcookie $(ERLANG_COOKIE)"), False),
+    (
+        "an unused variable and -setcookie twice",
+        variables(ERLANG_COOKIE="c", ERL_FLAGS=TWICE),
+        True,
+    ),
+    ("in args", variables(ERLANG_COOKIE="c") | {"args": ["start ${ERLANG_COOKIE}"]}, False),
+    ("nothing", {}, True),
+    ("the official variable", variables(COUCHDB_ERLANG_COOKIE="c", ERL_FLAGS=TWICE), False),
+    ("-setcookie once", variables(ERL_FLAGS="-setcookie a"), False),
+    ("-setcookie twice", variables(ERL_FLAGS=TWICE), True),
+    ("ERL_FLAGS from a Secret", {"env": [from_secret("ERL_FLAGS")]}, False),
+    ("another variable from a Secret", {"env": [from_secret("COUCHDB_USER")]}, True),
+    ("envFrom", {"envFrom": [{"secretRef": {"name": "couchdb"}}]}, False),
+    ("-args_file", {"args": ["-args_file", "/flags"]}, False),
+    ("another image", {"image": "bitnami/couchdb:3"}, False),
+    ("etc is mounted", mounting("etc"), False),
+    ("vm.args is mounted", mounting("etc/vm.args"), False),
+    ("local.d is mounted", mounting("etc/local.d"), True),
 )
 def test_a_container_lacks_a_cookie_if_no_setting_passes_one_to_erlang(changes, lacks_cookie):
     container = parse({"name": "couchdb", "image": "couchdb", **changes}, Container)
@@ -805,52 +656,23 @@ def test_a_sub_path_is_shared_if_it_is_the_same_in_all_pods(expression, is_share
 # --- which StatefulSet ---
 
 HOST = "my-couch-2"
-IN_POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
+IN_POD = {"environment": {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}}
 
 
-@pytest.mark.parametrize(
-    ("host", "options", "expected"),
-    [
-        pytest.param(
-            HOST,
-            {"environment": IN_POD},
-            "my-couch couch my-couch-2 searched.example",
-            id="in a pod",
-        ),
-        pytest.param(
-            HOST,
-            {"environment": IN_POD, "scope": Scope.STATEFULSET},
-            "my-couch couch None",
-            id="in a pod, for the whole StatefulSet",
-        ),
-        pytest.param(
-            HOST,
-            {"environment": IN_POD, "statefulset": "x"},
-            "x couch None searched.example",
-            id="in a pod of another StatefulSet",
-        ),
-        pytest.param(HOST, {}, "Set --statefulset", id="outside the Kubernetes cluster"),
-        pytest.param(
-            "x-1",
-            {"environment": {"POD_NAME": "c-0", "POD_NAMESPACE": "couch"}},
-            "c couch c-0 searched.example",
-            id="POD_NAME and POD_NAMESPACE",
-        ),
-        pytest.param(
-            "x-1",
-            {"environment": {"POD_NAME": "c-0", "POD_NAMESPACE": "runners"}},
-            "c couch None searched.example",
-            id="the context's namespace comes before the pod's",
-        ),
-        pytest.param("job-x2k", {"statefulset": "c"}, "c couch None searched.example", id="a Job"),
-        pytest.param("job-x2k", {}, "Set --statefulset", id="a Job without --statefulset"),
-        pytest.param(
-            "job-x2k",
-            {"statefulset": "c", "scope": Scope.POD},
-            "job-x2k is not a pod of StatefulSet c",
-            id="a Job with the scope of a pod",
-        ),
-    ],
+def pod_in(namespace):
+    return {"environment": {"POD_NAME": "c-0", "POD_NAMESPACE": namespace}}
+
+
+@cases(
+    ("in a pod", HOST, IN_POD, "my-couch couch my-couch-2 searched.example"),
+    ("in a pod, for all pods", HOST, IN_POD | {"scope": Scope.STATEFULSET}, "my-couch couch None"),
+    ("in another's pod", HOST, IN_POD | {"statefulset": "x"}, "x couch None searched.example"),
+    ("outside the Kubernetes cluster", HOST, {}, "Set --statefulset"),
+    ("POD_NAME and POD_NAMESPACE", "x-1", pod_in("couch"), "c couch c-0 searched.example"),
+    ("the context's namespace wins", "x-1", pod_in("runners"), "c couch None searched.example"),
+    ("a Job", "job-x2k", {"statefulset": "c"}, "c couch None searched.example"),
+    ("a Job without --statefulset", "job-x2k", {}, "Set --statefulset"),
+    ("a Job as a pod", "job-x2k", {"statefulset": "c", "scope": Scope.POD}, "job-x2k is not a pod"),
 )
 def test_the_statefulset_namespace_and_cluster_domain_are_inferred(
     kubernetes, monkeypatch, host, options, expected

@@ -12,6 +12,7 @@ import pytest
 from couchdiscover.kube import forward
 from couchdiscover.net.address import Address
 from couchdiscover_sandbox.http import Response
+from tests.support.cases import cases
 from tests.support.running.laptop import Laptop, hide_pods
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import assert_ready, publish_address
@@ -54,28 +55,24 @@ def test_another_couchdb_at_the_address_gets_no_request(make_sandbox, laptop, lo
 def test_a_missing_kubectl_exits_with_2_and_advises_installing_it(make_sandbox):
     sandbox = make_sandbox(1)
     hide_pods(sandbox)
-    ended = run(sandbox, "check", "--via=auto", PATH="")
-    assert ended.code == 2
-    assert "Install kubectl" in ended.last_line
+    run(sandbox, "check", "--via=auto", PATH="").expect(2, "Install kubectl")
+    run(sandbox, "--via=port-forward", PATH="").expect(2, "pods' addresses, use --via direct")
 
 
-@pytest.mark.parametrize(
-    ("error", "code", "message"),
-    [
-        pytest.param(
-            'error: error upgrading connection: pods "couchdb-0" is forbidden: User "ann" cannot '
-            'create resource "pods/portforward" in API group "" in the namespace "default"',
-            5,
-            "Grant `create` on pods/portforward",
-            id="forbidden",
-        ),
-        pytest.param(
-            "error: unable to forward port because pod is not running. Current status=Pending",
-            3,
-            "pod is not running",
-            id="the pod is pending",
-        ),
-    ],
+@cases(
+    (
+        "forbidden",
+        'error: error upgrading connection: pods "couchdb-0" is forbidden: User "ann" cannot '
+        'create resource "pods/portforward" in API group "" in the namespace "default"',
+        5,
+        "Grant `create` on pods/portforward",
+    ),
+    (
+        "the pod is pending",
+        "error: unable to forward port because pod is not running. Current status=Pending",
+        3,
+        "pod is not running",
+    ),
 )
 def test_each_kubectl_error_maps_to_an_exit_code_and_message(
     make_sandbox, laptop, error, code, message

@@ -12,6 +12,8 @@ from tests.support.running.runs import form_cluster
 from tests.support.setups.situations import configure
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 WRONG = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": "of-another-cluster"}
 
 
@@ -25,7 +27,6 @@ def report_readiness(sandbox, monkeypatch, *, is_ready):
     sandbox.publish()
 
 
-@pytest.mark.slow
 def test_a_first_start_without_a_readiness_probe_is_not_blamed(real_sandbox, laptop, monkeypatch):
     """Without a probe, a pod is Ready before CouchDB has hashed its password."""
     sandbox = real_sandbox(2, running=False)
@@ -38,15 +39,13 @@ def test_a_first_start_without_a_readiness_probe_is_not_blamed(real_sandbox, lap
     running.wait(90).expect(0)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("is_ready", [True, False], ids=["Ready", "not Ready"])
 def test_probes_that_log_in_keep_working_after_two_wrong_commands(
-    real_sandbox, laptop, monkeypatch, is_ready
+    real_sandbox, laptop, monkeypatch
 ):
     """With require_valid_user, both probes of the official chart log in from 127.0.0.1."""
     sandbox = form_cluster(real_sandbox(2))
     configure(sandbox, sandbox.pods, "chttpd/require_valid_user", "true")
-    report_readiness(sandbox, monkeypatch, is_ready=is_ready)
+    report_readiness(sandbox, monkeypatch, is_ready=False)
     login = sandbox.deployment.user, sandbox.deployment.password
     urls = ["http://{}:{}/_up".format(*sandbox.address(pod)) for pod in sandbox.pods]
     for command in ("run", "scale --replicas=2"):

@@ -2,7 +2,6 @@
 
 import base64
 import json
-from pathlib import Path
 
 import pytest
 import trustme
@@ -13,6 +12,7 @@ from couchdiscover.kube import access
 from couchdiscover.kube.access import read_access
 from couchdiscover.kube.kubeconfig import MAX_BYTES, MAX_VALUES
 from couchdiscover.settings import Settings
+from tests.support.cases import cases
 from tests.support.stubs.api import TOKEN, kubeconfig
 
 SERVER, BEARER = "http://127.0.0.1:1", f"Bearer {TOKEN}"
@@ -32,22 +32,19 @@ def read(folder, *texts):
     return read_access(Settings(kubeconfig=":".join(map(str, paths))))
 
 
-@pytest.mark.parametrize(
-    ("texts", "authorization"),
-    [
-        pytest.param(["", GOOD], BEARER, id="an empty file"),
-        pytest.param(["# spare\n", GOOD], BEARER, id="only a comment"),
-        pytest.param(["clusters: null\nusers: []\n", GOOD], BEARER, id="empty lists"),
-        pytest.param([f"{GOOD}---\n"], BEARER, id="a final separator"),
-        pytest.param([f"\N{BOM}{GOOD}".replace("\n", "\r\n")], BEARER, id="saved on Windows"),
-        pytest.param([GOOD.encode("utf-16")], BEARER, id="redirected in PowerShell"),
-        pytest.param([GOOD.replace(": one", ": 2026-01-05")], BEARER, id="named like a date"),
-        pytest.param([f"x: &t {TOKEN}\n{GOOD.replace(TOKEN, '*t')}"], BEARER, id="an alias"),
-        pytest.param([with_user(**{"as-user-extra": {}})], BEARER, id="empty as-user-extra"),
-        pytest.param([with_user(token="", username="a", password="b")], "Basic YTpi", id="a login"),
-        pytest.param([GOOD.replace("name: u", "name: other")], "", id="a missing user"),
-        pytest.param([GOOD.replace("http://", "")], "", id="no scheme, and so no credentials"),
-    ],
+@cases(
+    ("an empty file", ["", GOOD], BEARER),
+    ("only a comment", ["# spare\n", GOOD], BEARER),
+    ("empty lists", ["clusters: null\nusers: []\n", GOOD], BEARER),
+    ("a final separator", [f"{GOOD}---\n"], BEARER),
+    ("saved on Windows", [f"\N{BOM}{GOOD}".replace("\n", "\r\n")], BEARER),
+    ("redirected in PowerShell", [GOOD.encode("utf-16")], BEARER),
+    ("named like a date", [GOOD.replace(": one", ": 2026-01-05")], BEARER),
+    ("an alias", [f"x: &t {TOKEN}\n{GOOD.replace(TOKEN, '*t')}"], BEARER),
+    ("empty as-user-extra", [with_user(**{"as-user-extra": {}})], BEARER),
+    ("a login", [with_user(token="", username="a", password="b")], "Basic YTpi"),
+    ("a missing user", [GOOD.replace("name: u", "name: other")], ""),
+    ("no scheme, and so no credentials", [GOOD.replace("http://", "")], ""),
 )
 def test_forms_that_kubectl_accepts(tmp_path, texts, authorization):
     found = read(tmp_path, *texts)
@@ -59,26 +56,21 @@ GARBAGE = base64.b64encode(TOKEN.encode()).decode()
 LIMITS = "exceeds 16 MiB, 100,000 values or 50 levels"
 
 
-@pytest.mark.parametrize(
-    ("text", "message"),
-    [
-        pytest.param(f"a: b\ntoken: {TOKEN}: c\n", "line 2 of .* not valid YAML", id="a typo"),
-        pytest.param(f"a: !!bool {TOKEN}", "not valid YAML", id="a wrong tag"),
-        pytest.param(b"a: \xff", "not valid YAML", id="not UTF-8"),
-        pytest.param(TOKEN, "Expected `object`, got `str`", id="plain text"),
-        pytest.param("users: [{name: [a]}]", r"at `\$.users\[0\].name`", id="a wrong type"),
-        pytest.param("", "no current context. Set --context", id="no current context"),
-        pytest.param(with_user(tokenFile="lost"), "lost: No such file", id="a missing token file"),
-        pytest.param(with_user(**{"client-key-data": "a"}), "key-data is not in base64", id="cut"),
-        pytest.param(
-            with_user(**{"client-certificate-data": GARBAGE}), "not in PEM format", id="no PEM"
-        ),
-        pytest.param(ALIASES, LIMITS, id="aliases that expand"),
-        pytest.param("a: &a [*a]", LIMITS, id="an alias of itself"),
-        pytest.param("[" * 200 + "]" * 200, LIMITS, id="deep nesting"),
-        pytest.param("- a\n" * MAX_VALUES, LIMITS, id="many values"),
-        pytest.param("#" * (MAX_BYTES + 1), LIMITS, id="a large file"),
-    ],
+@cases(
+    ("a typo", f"a: b\ntoken: {TOKEN}: c\n", "line 2 of .* not valid YAML"),
+    ("a wrong tag", f"a: !!bool {TOKEN}", "not valid YAML"),
+    ("not UTF-8", b"a: \xff", "not valid YAML"),
+    ("plain text", TOKEN, "Expected `object`, got `str`"),
+    ("a wrong type", "users: [{name: [a]}]", r"at `\$.users\[0\].name`"),
+    ("no current context", "", "no current context. Set --context"),
+    ("a missing token file", with_user(tokenFile="lost"), "lost: No such file"),
+    ("cut", with_user(**{"client-key-data": "a"}), "key-data is not in base64"),
+    ("no PEM", with_user(**{"client-certificate-data": GARBAGE}), "not in PEM format"),
+    ("aliases that expand", ALIASES, LIMITS),
+    ("an alias of itself", "a: &a [*a]", LIMITS),
+    ("deep nesting", "[" * 200 + "]" * 200, LIMITS),
+    ("many values", "- a\n" * MAX_VALUES, LIMITS),
+    ("a large file", "#" * (MAX_BYTES + 1), LIMITS),
 )
 def test_an_unusable_file_gets_its_cause_but_is_not_quoted(tmp_path, text, message):
     with pytest.raises(InvalidConfig, match=message) as caught:
@@ -97,7 +89,7 @@ def test_a_thousand_clusters_are_within_the_limits(tmp_path):
     ("command", "cause"),
     [("./lost", "No such file"), ("false", "exit code 1"), ("true", "printed no ExecCredential")],
 )
-def test_a_plugins_failure_is_said_in_words(tmp_path: Path, command: str, cause: str) -> None:
+def test_a_plugins_failure_is_said_in_words(tmp_path, command, cause):
     with pytest.raises(Denied, match=cause):
         read(tmp_path, with_user(exec={"apiVersion": "v1", "command": command}))
 
@@ -120,16 +112,13 @@ def default_file(tmp_path, monkeypatch):
 ONLY_NAMESPACE = "{current-context: a, contexts: [{name: a, context: {namespace: db}}]}"
 
 
-@pytest.mark.parametrize(
-    ("text", "server", "namespace"),
-    [
-        pytest.param(GOOD, SERVER, "db", id="a current context"),
-        pytest.param(GOOD.replace("t: one", "t: two"), SERVER, "runners", id="no namespace"),
-        pytest.param(None, OWN_SERVER, "runners", id="no file"),
-        pytest.param("", OWN_SERVER, "runners", id="an empty file"),
-        pytest.param(GOOD.replace("t: one", "t: ''"), OWN_SERVER, "runners", id="no context"),
-        pytest.param(ONLY_NAMESPACE, OWN_SERVER, "db", id="a context without a cluster"),
-    ],
+@cases(
+    ("a current context", GOOD, SERVER, "db"),
+    ("no namespace", GOOD.replace("t: one", "t: two"), SERVER, "runners"),
+    ("no file", None, OWN_SERVER, "runners"),
+    ("an empty file", "", OWN_SERVER, "runners"),
+    ("no context", GOOD.replace("t: one", "t: ''"), OWN_SERVER, "runners"),
+    ("a context without a cluster", ONLY_NAMESPACE, OWN_SERVER, "db"),
 )
 def test_a_pod_uses_its_service_account_only_if_no_kubeconfig_selects_a_cluster(
     default_file, text, server, namespace

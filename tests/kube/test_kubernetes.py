@@ -7,7 +7,7 @@ it stays missing and is needed, the message must say so.
 import pytest
 
 from tests.support.running.runs import call_after_requests, run
-from tests.support.setups.nodes import Make, start_in_order
+from tests.support.setups.nodes import start_in_order
 
 
 @pytest.mark.parametrize(
@@ -31,13 +31,12 @@ def test_a_missing_object_is_reported_and_run_waits_for_it(make_sandbox, kind, p
     ("command", "at_least", "at_most"), [("check", 0, 8), ("plan", 0, 8), ("run", 8, 60)]
 )
 def test_a_missing_permission_exits_with_5_and_only_run_waits_for_it(
-    make_sandbox: Make, command: str, at_least: int, at_most: int
-) -> None:
+    make_sandbox, command, at_least, at_most
+):
     """``run`` waits a few seconds, because a Job and its Role may be created together."""
     sandbox = make_sandbox(1)
     sandbox.api.forbid("get", "statefulsets")
-    ended = run(sandbox, command)
-    ended.expect(5, result="denied")
+    ended = run(sandbox, command).expect(5, result="denied")
     assert "get statefulsets/couchdb" in ended.json["message"]
     assert at_least <= ended.json["elapsed_seconds"] <= at_most
 

@@ -18,6 +18,7 @@ from couchdiscover.net.deadline import Clock, Deadline
 from couchdiscover.net.workers import LIMIT, for_each
 from couchdiscover_sandbox.couchdb.clock import Clock as SimulatedTime
 from couchdiscover_sandbox.http import Response, Wire
+from tests.support.cases import cases
 
 OK = b"HTTP/1.1 200 OK\r\n"
 LATE = "request timed out"
@@ -45,34 +46,21 @@ def dripping(head, drip):
     return Wire((OK, head, *(0.05, drip) * 600))
 
 
-@pytest.mark.parametrize(
-    ("answer", "expected"),
-    [
-        pytest.param(Wire((60.0,)), LATE, id="silence"),
-        pytest.param(dripping(b"", b"x: y\r\n"), LATE, id="endless headers"),
-        pytest.param(
-            dripping(b"transfer-encoding: chunked\r\n\r\n", b"1\r\nx\r\n"),
-            LATE,
-            id="endless chunks",
-        ),
-        pytest.param(Wire(reset=True), LOST, id="a reset"),
-        pytest.param(Wire((OK + b"content-length: 99\r\n\r\nabc",)), INVALID, id="a short body"),
-        pytest.param(
-            Wire((OK + b"transfer-encoding: chunked\r\n\r\nzz\r\n",)),
-            INVALID,
-            id="an invalid chunk",
-        ),
-        pytest.param(Wire((b"SSH-2.0-OpenSSH_9.9\r\n",)), INVALID, id="not HTTP"),
-        pytest.param(Response(200, b"\0" * (1 << 20)), "\0" * (1 << 20), id="the largest answer"),
-        pytest.param(
-            Response(200, b"\0" * (1 << 21)), "answer too large (over 1 MiB)", id="too large"
-        ),
-        pytest.param(
-            Response(200, gzip.compress(b"\0" * (1 << 21)), {"content-encoding": "gzip"}),
-            "answer too large (over 1 MiB)",
-            id="too large after gzip",
-        ),
-    ],
+@cases(
+    ("silence", Wire((60.0,)), LATE),
+    ("endless headers", dripping(b"", b"x: y\r\n"), LATE),
+    ("endless chunks", dripping(b"transfer-encoding: chunked\r\n\r\n", b"1\r\nx\r\n"), LATE),
+    ("a reset", Wire(reset=True), LOST),
+    ("a short body", Wire((OK + b"content-length: 99\r\n\r\nabc",)), INVALID),
+    ("an invalid chunk", Wire((OK + b"transfer-encoding: chunked\r\n\r\nzz\r\n",)), INVALID),
+    ("not HTTP", Wire((b"SSH-2.0-OpenSSH_9.9\r\n",)), INVALID),
+    ("the largest answer", Response(200, b"\0" * (1 << 20)), "\0" * (1 << 20)),
+    ("too large", Response(200, b"\0" * (1 << 21)), "answer too large (over 1 MiB)"),
+    (
+        "too large after gzip",
+        Response(200, gzip.compress(b"\0" * (1 << 21)), {"content-encoding": "gzip"}),
+        "answer too large (over 1 MiB)",
+    ),
 )
 def test_a_response_yields_its_body_or_the_reason_for_the_failure(
     api, monkeypatch, answer, expected

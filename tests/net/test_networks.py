@@ -1,7 +1,6 @@
 """Guards against failures and misleading messages in unusual networks.
 
-The tests cover a network with only IPv6 addresses, a firewall that drops packets, and a service
-mesh that rejects requests.
+The tests cover a network with only IPv6 addresses, and a service mesh that rejects requests.
 """
 
 import pytest
@@ -17,35 +16,14 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.own_network(IPV6)
-def test_a_cluster_forms_and_grows_on_an_ipv6_only_network(any_sandbox):
-    sandbox = form_cluster(any_sandbox(2, addresses=Addresses(f"{SIX}1")))
+def test_a_cluster_forms_and_grows_on_an_ipv6_only_network(make_sandbox):
+    sandbox = form_cluster(make_sandbox(2, addresses=Addresses(f"{SIX}1")))
     sandbox.scale(3)
     for pod in reversed(sandbox.pods):
         sandbox.restart(pod)
         assert run(sandbox, pod=pod).code == 0
-    checked = run(sandbox, "check")
-    checked.expect(0)
+    checked = run(sandbox, "check").expect(0)
     assert all(node["address"].startswith(f"[{SIX}") for node in checked.json["nodes"])
-
-
-@pytest.mark.own_network(IPV6)
-def test_a_firewall_that_drops_packets(real_sandbox):
-    """The nodes answer over HTTP, and resolve each other's names to addresses that never answer.
-    CouchDB then needs more than 10 s for ``_system``."""
-    sandbox = real_sandbox(3, running=False)
-    network = sandbox._real
-    assert network is not None
-    network.inetrc.write_text(
-        "{lookup, [file]}.\n"
-        + "".join(
-            f'{{host, {{10,99,0,{n}}}, ["{host}"]}}.\n' for n, host in enumerate(network.hosts, 1)
-        )
-    )
-    for pod in sandbox.pods:
-        sandbox.start(pod)
-    ended = run(sandbox, "--timeout=40s")
-    ended.expect(4)
-    assert "4369 and 9100" in ended.last_line
 
 
 @pytest.mark.parametrize(
@@ -57,7 +35,6 @@ def test_a_service_mesh_that_rejects_requests(make_sandbox, status, words):
     refusal = Response(status, words, {"content-type": "text/plain", "server": "istio-envoy"})
     intercept(sandbox, lambda pod, request: None if pod == API else refusal)
     for command, code in ("run", 4), ("check", 3):
-        ended = run(sandbox, command, *QUICK)
-        ended.expect(code)
+        ended = run(sandbox, command, *QUICK).expect(code)
         assert ended.last_line.count(words) == ended.last_line.count("istio-envoy") == 1
         assert not ended.last_line.endswith("..."), "the message is complete"

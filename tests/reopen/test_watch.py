@@ -10,29 +10,27 @@ import pytest
 
 from couchdiscover.reopen import watch
 from couchdiscover.reopen.watch import CLOSED, OPEN, Probe, Trigger, supervise
+from tests.support.cases import cases
 
 DOWN = None
 LATER = 5
 """How many more times the last status is seen."""
 
 
-@pytest.mark.parametrize(
-    ("statuses", "runs"),
-    [
-        pytest.param([OPEN], 0, id="a usual start"),
-        pytest.param([OPEN, "nolb", OPEN], 0, id="a drain that is cancelled"),
-        pytest.param([OPEN, "nolb", DOWN, DOWN, CLOSED, OPEN], 1, id="a drain's restart"),
-        pytest.param([OPEN, DOWN], 0, id="CouchDB stays down"),
-        pytest.param([OPEN, DOWN, OPEN], 1, id="a restart that is open"),
-        pytest.param([OPEN, CLOSED, OPEN], 1, id="a reload"),
-        pytest.param([OPEN, CLOSED, CLOSED, OPEN], 2, id="a reload right after a run"),
-        pytest.param([OPEN, CLOSED], 2, id="the user's mode"),
-        pytest.param([OPEN, *[CLOSED] * 3, DOWN, CLOSED, OPEN], 3, id="a restart in that mode"),
-        pytest.param([CLOSED, OPEN], 1, id="the last run has failed"),
-        pytest.param(["nolb", OPEN], 1, id="the last run has failed halfway"),
-        pytest.param([DOWN, CLOSED, OPEN], 1, id="a restart before our start"),
-        pytest.param([""], 1, id="a login is required"),
-    ],
+@cases(
+    ("a usual start", [OPEN], 0),
+    ("a drain that is cancelled", [OPEN, "nolb", OPEN], 0),
+    ("a drain's restart", [OPEN, "nolb", DOWN, DOWN, CLOSED, OPEN], 1),
+    ("CouchDB stays down", [OPEN, DOWN], 0),
+    ("a restart that is open", [OPEN, DOWN, OPEN], 1),
+    ("a reload", [OPEN, CLOSED, OPEN], 1),
+    ("a reload right after a run", [OPEN, CLOSED, CLOSED, OPEN], 2),
+    ("the user's mode", [OPEN, CLOSED], 2),
+    ("a restart in that mode", [OPEN, *[CLOSED] * 3, DOWN, CLOSED, OPEN], 3),
+    ("the last run has failed", [CLOSED, OPEN], 1),
+    ("the last run has failed halfway", ["nolb", OPEN], 1),
+    ("a restart before our start", [DOWN, CLOSED, OPEN], 1),
+    ("a login is required", [""], 1),
 )
 def test_the_number_of_runs(statuses, runs):
     trigger = Trigger(statuses[0])
@@ -71,12 +69,9 @@ def answer(server, body):
     return connection
 
 
-@pytest.mark.parametrize(
-    ("script", "code"),
-    [
-        pytest.param("exit 5", 5, id="a wrong password"),
-        pytest.param("kill -KILL $$", 137, id="a kill"),
-    ],
+@cases(
+    ("a wrong password", "exit 5", 5),
+    ("a kill", "kill -KILL $$", 137),
 )
 def test_a_restart_is_noticed_at_once_and_a_failed_run_ends_the_container(
     server, monkeypatch, script, code

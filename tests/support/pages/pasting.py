@@ -32,12 +32,12 @@ class PastedWithRuns(Pasted):
     """The results of the calls of couchdiscover."""
 
 
-def paste(sandbox: Sandbox, commands: str) -> PastedWithRuns:
-    """Pastes commands into a new shell in an empty folder."""
+def paste(sandbox: Sandbox, commands: str, **environment: str) -> PastedWithRuns:
+    """Pastes commands into a new shell in an empty folder. couchdiscover gets ``environment``."""
     runs = list[Result]()
 
     def couchdiscover(words: list[str]) -> tuple[int, str]:
-        runs.append(run(sandbox, *words))
+        runs.append(run(sandbox, *words, **environment))
         return runs[-1].code, ""
 
     stand_ins: dict[str, StandIn] = {

@@ -175,6 +175,25 @@ def two_nodes(make: Make, pod: str, name: str) -> Sandbox:
     return make(2, pod_options={pod: {"name": name}})
 
 
+def restart_all(sandbox: Sandbox, **ini: dict[str, str]) -> None:
+    """Restarts the pods with these settings in their ini files."""
+    sandbox._ini = ini
+    sandbox.rotate()
+    for pod in sandbox.pods:
+        sandbox.restart(pod)
+    pass_time(sandbox)
+
+
+def restart_with_name(sandbox: Sandbox, pod: str, name: str) -> None:
+    """Restarts a pod with another node name. It keeps its volume."""
+    volume = sandbox.volume(pod)
+    sandbox._pod_options[pod] = {"name": name}
+    sandbox.delete(pod)
+    sandbox.start(pod)
+    sandbox.restore(pod, volume)
+    pass_time(sandbox)
+
+
 def restart_with_own_name(sandbox: Sandbox, *pods: str) -> None:
     """Restarts pods with the NODENAME of the examples. They keep their volumes."""
     volumes = {pod: sandbox.volume(pod) for pod in pods}
@@ -206,8 +225,17 @@ def imitate_copy(sandbox: Sandbox, database: str, content: dict[str, object]) ->
             put(sandbox, "couchdb-0", f"/{database}/{name}", body)
 
 
-def move_to_new_volumes(sandbox: Sandbox) -> None:
-    """Replaces the cluster by one with new volumes, and copies the databases into it."""
+def without_own_volumes(make: Make, **source: object) -> Iterator[Sandbox]:
+    """A scenario in which all pods mount one ``source``. The fix is a cluster with new volumes."""
+    sandbox = make_cluster(make)
+    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
+    (pvc,) = statefulset["spec"].pop("volumeClaimTemplates")
+    statefulset["spec"]["template"]["spec"]["volumes"] = [
+        {"name": pvc["metadata"]["name"], **source}
+    ]
+    sandbox.api.put(statefulset)
+    yield sandbox
+    sandbox.edit_statefulset("spec", volumeClaimTemplates=[pvc])
     saved = {name: read_database(sandbox, "couchdb-0", name) for name in ("orders", "_users")}
     for pod in sandbox.pods:
         sandbox.stop(pod)
@@ -219,6 +247,18 @@ def move_to_new_volumes(sandbox: Sandbox) -> None:
         imitate_copy(sandbox, name, content)
 
 
+def with_setting(sandbox: Sandbox, setting: str, wrong: str, right: str) -> Iterator[Sandbox]:
+    """A scenario in which all nodes have a wrong setting, which the operator then corrects."""
+    configure(sandbox, sandbox.pods, setting, wrong)
+    yield sandbox
+    configure(sandbox, sandbox.pods, setting, right)
+
+
+def delete_conflicts(sandbox: Sandbox, path: str) -> None:
+    for revision in ask(sandbox, "couchdb-0", f"{path}?conflicts=true")["_conflicts"]:
+        ask(sandbox, "couchdb-0", f"{path}?rev={revision}", "DELETE")
+
+
 def way_out(scenario: Iterator[Sandbox], sandbox: Sandbox, *options: str) -> Result:
     """Resumes a scenario to apply its fix, and asserts that ``run`` and ``check`` then succeed.
 
@@ -227,8 +267,7 @@ def way_out(scenario: Iterator[Sandbox], sandbox: Sandbox, *options: str) -> Res
     next(scenario, None)
     pass_time(sandbox)
     for command in ("run", "check"):
-        ended = run(sandbox, command, *options)
-        ended.expect(0)
+        ended = run(sandbox, command, *options).expect(0)
     return ended
 
 
@@ -236,7 +275,7 @@ def way_out(scenario: Iterator[Sandbox], sandbox: Sandbox, *options: str) -> Res
 
 
 @situation("couchdb_too_old", (2, 2, 2, 2))
-def a_release_that_is_not_supported(make: Make) -> Iterator[Sandbox]:
+def a_release_that_is_not_supported(make):
     sandbox = make(2, version="2.3.1")
     yield sandbox
     for pod in sandbox.pods:
@@ -244,7 +283,7 @@ def a_release_that_is_not_supported(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("couchdb_untested", (0, 0, 0, 0))
-def a_release_after_the_tested_ones(make: Make) -> Iterator[Sandbox]:
+def a_release_after_the_tested_ones(make):
     sandbox = make_cluster(make, version="3.6.0")
     yield sandbox
     for pod in sandbox.pods:
@@ -253,7 +292,7 @@ def a_release_after_the_tested_ones(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("records_newer", (0, 0, 0, 2))
-def a_marker_of_a_newer_couchdiscover(make: Make) -> Iterator[Sandbox]:
+def a_marker_of_a_newer_couchdiscover(make):
     sandbox, path = make_cluster(make), "/_node/_local/_dbs/_local/couchdiscover"
     put(sandbox, "couchdb-1", path, {"format": 2})
     yield sandbox
@@ -261,7 +300,7 @@ def a_marker_of_a_newer_couchdiscover(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("release_rolled_back", BLOCKS)
-def a_rollback_of_one_pod(make: Make) -> Iterator[Sandbox]:
+def a_rollback_of_one_pod(make):
     sandbox = make_cluster(make)
     sandbox.upgrade("couchdb-1", "3.3.3")
     yield sandbox
@@ -269,7 +308,7 @@ def a_rollback_of_one_pod(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("credentials_refused", (5, 0, 5, 5), pod_name="couchdb-0")
-def another_password_on_one_node(make: Make) -> Iterator[Sandbox]:
+def another_password_on_one_node(make):
     sandbox = make_cluster(make)
     configure(sandbox, ["couchdb-1"], "admins/admin", "another-password")
     yield sandbox
@@ -279,7 +318,7 @@ def another_password_on_one_node(make: Make) -> Iterator[Sandbox]:
 @situation(
     "two_clusters", BLOCKS_EXCEPT_PODS, pod_name="couchdb-0", deleted=[("only-couchdb-2", DEVICE)]
 )
-def a_node_that_was_finished_alone(make: Make) -> Iterator[Sandbox]:
+def a_node_that_was_finished_alone(make):
     """couchdb-2 forms a cluster of its own. The pods of the larger cluster may still start."""
     sandbox = make_cluster(make, 2)
     sandbox.scale(3)
@@ -291,7 +330,7 @@ def a_node_that_was_finished_alone(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("two_clusters", BLOCKS, deleted=[("only-couchdb-1", DEVICE)])
-def two_clusters_that_list_the_same_removed_node(make: Make) -> Iterator[Sandbox]:
+def two_clusters_that_list_the_same_removed_node(make):
     sandbox = make(2)
     for pod in sandbox.pods:
         finish_alone(sandbox, pod)
@@ -304,7 +343,7 @@ def two_clusters_that_list_the_same_removed_node(make: Make) -> Iterator[Sandbox
 
 
 @situation("databases_diverged", BLOCKS, pod_name="couchdb-2")
-def a_former_member_on_which_databases_were_deleted(make: Make) -> Iterator[Sandbox]:
+def a_former_member_on_which_databases_were_deleted(make):
     """The deletions are newer revisions: if the node joined, they would win on all nodes."""
     sandbox = make_cluster(make)
     separate(sandbox, "couchdb-2")
@@ -319,7 +358,7 @@ def a_former_member_on_which_databases_were_deleted(make: Make) -> Iterator[Sand
 
 
 @situation("members_unknown", BLOCKS)
-def a_new_statefulset_that_lists_a_removed_node(make: Make) -> Iterator[Sandbox]:
+def a_new_statefulset_that_lists_a_removed_node(make):
     sandbox = make(2)
     add_member(sandbox, "couchdb-0", DEAD)
     yield sandbox
@@ -327,20 +366,17 @@ def a_new_statefulset_that_lists_a_removed_node(make: Make) -> Iterator[Sandbox]
 
 
 @situation("members_unknown", BLOCKS)
-def a_seedlist_with_a_space_after_the_comma(make: Make) -> Iterator[Sandbox]:
+def a_seedlist_with_a_space_after_the_comma(make):
     """At each start, CouchDB adds a member whose name begins with a space. Once the setting is
     correct, ``run`` removes this member."""
     names = [f"couchdb@couchdb-{n}.couchdb.default.svc.cluster.local" for n in range(2)]
     sandbox = make(2, ini={"cluster": {"seedlist": ", ".join(names)}})
     yield sandbox
-    sandbox._ini = {"cluster": {"seedlist": ",".join(names)}}
-    sandbox.rotate()
-    for pod in sandbox.pods:
-        sandbox.restart(pod)
+    restart_all(sandbox, cluster={"seedlist": ",".join(names)})
 
 
 @situation("single_node_configured", BLOCKS)
-def one_node_configured_for_one_copy(make: Make) -> Iterator[Sandbox]:
+def one_node_configured_for_one_copy(make):
     sandbox = make(2)
     configure(sandbox, ["couchdb-1"], "cluster/n", "1")
     yield sandbox
@@ -348,23 +384,23 @@ def one_node_configured_for_one_copy(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("node_name_unsuitable", BLOCKS)
-def a_node_named_localhost(make: Make) -> Iterator[Sandbox]:
+def a_node_named_localhost(make):
     sandbox = two_nodes(make, "couchdb-1", "couchdb@127.0.0.1")
     yield sandbox
     restart_with_own_name(sandbox, "couchdb-1")
 
 
 @situation("node_name_unsuitable", BLOCKS_EXCEPT_PODS, pod_name="couchdb-0")
-def a_first_node_with_data_named_localhost(make: Make) -> Iterator[Sandbox]:
+def a_first_node_with_data_named_localhost(make):
     sandbox = two_nodes(make, "couchdb-0", "couchdb@127.0.0.1")
     finish_alone(sandbox, "couchdb-0")
     yield sandbox
     restart_with_own_name(sandbox, "couchdb-0")
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox, "adopt").expect(0)
 
 
 @situation("node_name_unsuitable", BLOCKS)
-def a_variable_that_was_not_replaced(make: Make) -> Iterator[Sandbox]:
+def a_variable_that_was_not_replaced(make):
     """Kubernetes leaves ``$(POD_NAME)`` unexpanded if the variable is defined below NODENAME."""
     sandbox = two_nodes(make, "couchdb-1", "couchdb@$(POD_NAME).couchdb.default.svc.cluster.local")
     yield sandbox
@@ -372,38 +408,34 @@ def a_variable_that_was_not_replaced(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("node_name_duplicated", BLOCKS, pod_name="couchdb-0", also=["node_name_unsuitable"])
-def two_nodes_with_the_same_name(make: Make) -> Iterator[Sandbox]:
+def two_nodes_with_the_same_name(make):
     sandbox = two_nodes(make, "couchdb-1", "couchdb@couchdb-0.couchdb.default.svc.cluster.local")
     yield sandbox
     restart_with_own_name(sandbox, *sandbox.pods)
 
 
 @situation("node_name_changed", BLOCKS, pod_name="couchdb-2")
-def a_changed_nodename_that_has_reached_the_first_pod(make: Make) -> Iterator[Sandbox]:
+def a_changed_nodename_that_has_reached_the_first_pod(make):
     """The rollout stops at the first renamed pod, so the other pods keep their databases."""
     sandbox = make_cluster(make)
-    volume, new_name = sandbox.volume("couchdb-2"), "couchdb@couchdb-2.another.default.svc"
-    sandbox._pod_options["couchdb-2"] = {"name": new_name}
-    sandbox.delete("couchdb-2")
-    sandbox.start("couchdb-2")
-    sandbox.restore("couchdb-2", volume)
-    pass_time(sandbox)
+    new_name = "couchdb@couchdb-2.another.default.svc"
+    restart_with_name(sandbox, "couchdb-2", new_name)
     yield sandbox
     restart_with_own_name(sandbox, "couchdb-2")
     remove_member(sandbox, "couchdb-0", new_name)
 
 
 @situation("shard_maps_outdated", BLOCKS_EXCEPT_PODS)
-def volumes_in_another_namespace(make: Make) -> Iterator[Sandbox]:
+def volumes_in_another_namespace(make):
     sandbox = make_cluster(make)
     sandbox.rename(namespace="restored")
     pass_time(sandbox)
     yield sandbox
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox, "adopt").expect(0)
 
 
 @situation("files_unmapped", FAILS, also=["copies_too_few", "settings_differ"])
-def volumes_swapped_between_pods(make: Make) -> Iterator[Sandbox]:
+def volumes_swapped_between_pods(make):
     sandbox = make_cluster(make)
     name = create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})
     put(sandbox, "couchdb-0", f"/{name}/first", {})
@@ -411,11 +443,11 @@ def volumes_swapped_between_pods(make: Make) -> Iterator[Sandbox]:
     sandbox.shuffle_volumes()
     pass_time(sandbox)
     yield sandbox
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox, "adopt").expect(0)
 
 
 @situation("volume_duplicated", BLOCKS)
-def a_copied_statefulset_that_reaches_its_original(make: Make) -> Iterator[Sandbox]:
+def a_copied_statefulset_that_reaches_its_original(make):
     sandbox = make_cluster(make)
     copy = sandbox.clone_into("stage")
     pass_time(copy)
@@ -426,11 +458,11 @@ def a_copied_statefulset_that_reaches_its_original(make: Make) -> Iterator[Sandb
     for pod in copy.pods:
         copy.start(pod)
     pass_time(copy)
-    assert run(copy, "adopt").code == 0
+    run(copy, "adopt").expect(0)
 
 
 @situation("volume_duplicated", BLOCKS, pod_name="couchdb-0", also=["shard_maps_outdated"])
-def one_snapshot_for_all_pods(make: Make) -> Iterator[Sandbox]:
+def one_snapshot_for_all_pods(make):
     """People restore one snapshot to all pods because each node stores a copy of everything."""
     original = make_cluster(make)
     sandbox = make(3, namespace="copy")
@@ -439,7 +471,7 @@ def one_snapshot_for_all_pods(make: Make) -> Iterator[Sandbox]:
     pass_time(sandbox)
     yield sandbox
     sandbox.scale(1)
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox, "adopt").expect(0)
     sandbox.scale(3)
     succeed(sandbox, "run", "rebalance")
     assert has_equal_copies(sandbox, "orders"), "each pod has a copy of each range"
@@ -449,7 +481,7 @@ def one_snapshot_for_all_pods(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("shard_maps_conflicting", FAILS)
-def a_shard_map_edited_on_two_nodes(make: Make) -> Iterator[Sandbox]:
+def a_shard_map_edited_on_two_nodes(make):
     sandbox, path = make_cluster(make), SHARD_MAP
     separate(sandbox, "couchdb-1")
     for pod in ("couchdb-0", "couchdb-1"):
@@ -457,20 +489,17 @@ def a_shard_map_edited_on_two_nodes(make: Make) -> Iterator[Sandbox]:
     reconnect(sandbox, "couchdb-1")
     pass_time(sandbox)
     yield sandbox
-    for revision in ask(sandbox, "couchdb-0", f"{path}?conflicts=true")["_conflicts"]:
-        ask(sandbox, "couchdb-0", f"{path}?rev={revision}", "DELETE")
+    delete_conflicts(sandbox, path)
 
 
 @situation("shard_maps_conflicting", FAILS, also=["copies_too_few"])
-def system_databases_created_in_one_second_before_nodes_were_joined(
-    make: Make,
-) -> Iterator[Sandbox]:
+def system_databases_created_in_one_second_before_nodes_were_joined(make):
     """The setup Job of a Helm chart did this. The files of all nodes have the same suffix."""
     return _joined_with_own_users(make, seconds_between=0)
 
 
 @situation("shard_maps_conflicting", FAILS, also=["copies_too_few", "files_obsolete"])
-def system_databases_created_in_turn_before_nodes_were_joined(make: Make) -> Iterator[Sandbox]:
+def system_databases_created_in_turn_before_nodes_were_joined(make):
     """Each node's files have a different suffix, and the winning shard map refers to only one."""
     return _joined_with_own_users(make, seconds_between=1)
 
@@ -489,13 +518,11 @@ def _joined_with_own_users(make: Make, seconds_between: int) -> Iterator[Sandbox
     finish_setup(sandbox, "couchdb-0")
     pass_time(sandbox)
     yield sandbox
-    path = "/_node/_local/_dbs/_users"
-    for revision in ask(sandbox, "couchdb-0", f"{path}?conflicts=true")["_conflicts"]:
-        ask(sandbox, "couchdb-0", f"{path}?rev={revision}", "DELETE")
+    delete_conflicts(sandbox, "/_node/_local/_dbs/_users")
 
 
 @situation("maintenance_mode", FAILS, also=["copies_too_few"])
-def the_only_copy_in_maintenance_mode(make: Make) -> Iterator[Sandbox]:
+def the_only_copy_in_maintenance_mode(make):
     sandbox = make_cluster(make)
     create_database_on(sandbox, {sandbox.nodes["couchdb-1"].name})
     configure(sandbox, ["couchdb-1"], "couchdb/maintenance_mode", "true")
@@ -504,25 +531,19 @@ def the_only_copy_in_maintenance_mode(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("maintenance_mode", FAILS)
-def all_nodes_in_maintenance_mode(make: Make) -> Iterator[Sandbox]:
+def all_nodes_in_maintenance_mode(make):
     """No database can be opened, but that does not mean that none exists."""
-    sandbox = make_cluster(make)
-    configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "true")
-    yield sandbox
-    configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "false")
+    return with_setting(make_cluster(make), "couchdb/maintenance_mode", "true", "false")
 
 
 @situation("maintenance_mode", FAILS)
-def a_hook_that_left_nolb_on_the_volumes(make: Make) -> Iterator[Sandbox]:
+def a_hook_that_left_nolb_on_the_volumes(make):
     """CouchDB works, but no pod is Ready."""
-    sandbox = make_cluster(make)
-    configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "nolb")
-    yield sandbox
-    configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "false")
+    return with_setting(make_cluster(make), "couchdb/maintenance_mode", "nolb", "false")
 
 
 @situation("copies_too_few", WARNS)
-def a_copy_lost_in_a_scale_down(make: Make) -> Iterator[Sandbox]:
+def a_copy_lost_in_a_scale_down(make):
     sandbox = make_cluster(make, 4)
     gone = sandbox.nodes["couchdb-3"].name
     create_database_on(sandbox, {gone, sandbox.nodes["couchdb-0"].name})
@@ -533,7 +554,7 @@ def a_copy_lost_in_a_scale_down(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("copies_incomplete", (4, 4, 3, 4), also=["settings_differ"])
-def a_lost_volume_that_is_not_refilled_yet(make: Make) -> Iterator[Sandbox]:
+def a_lost_volume_that_is_not_refilled_yet(make):
     sandbox = make_cluster(make)
     sandbox.pause_replication("couchdb-1")
     sandbox.lose_volume("couchdb-1")
@@ -543,18 +564,18 @@ def a_lost_volume_that_is_not_refilled_yet(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("shards_lost", FAILS, also=["adoption_unfinished", "copies_too_few", "nodes_empty"])
-def one_of_three_volumes_was_not_restored(make: Make) -> Iterator[Sandbox]:
+def one_of_three_volumes_was_not_restored(make):
     sandbox = make_cluster(make)
     create_database_on(sandbox, {sandbox.nodes["couchdb-2"].name})
     volume = sandbox.volume("couchdb-2")
     sandbox.rename(namespace="restored")
     sandbox.lose_volume("couchdb-2")
     pass_time(sandbox)
-    assert run(sandbox, "adopt").code == 3
+    run(sandbox, "adopt").expect(3)
     yield sandbox
     sandbox.restore("couchdb-2", volume)
     pass_time(sandbox)
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox, "adopt").expect(0)
 
 
 @situation(
@@ -563,7 +584,7 @@ def one_of_three_volumes_was_not_restored(make: Make) -> Iterator[Sandbox]:
     pod_name="couchdb-0",
     also=["copies_incomplete", "settings_differ"],
 )
-def an_adoption_whose_copies_are_not_equal_yet(make: Make) -> Iterator[Sandbox]:
+def an_adoption_whose_copies_are_not_equal_yet(make):
     sandbox = make_cluster(make)
     older = sandbox.volume("couchdb-1")
     put(sandbox, "couchdb-0", "/orders/second", {})
@@ -571,21 +592,21 @@ def an_adoption_whose_copies_are_not_equal_yet(make: Make) -> Iterator[Sandbox]:
     sandbox.restore("couchdb-1", older)
     pass_time(sandbox)
     sandbox.pause_replication("couchdb-1")
-    assert run(sandbox, "adopt", QUICK).code == 4
+    run(sandbox, "adopt", QUICK).expect(4)
     for pod in ("couchdb-0", "couchdb-2"):  # they can start, but do not finish the adoption
-        assert run(sandbox, QUICK, pod=pod).code == 0
+        run(sandbox, QUICK, pod=pod).expect(0)
     yield sandbox
     sandbox.resume_replication("couchdb-1")
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox, "adopt").expect(0)
 
 
 @situation("databases_unavailable", (0, 0, 3, 4), "--ensure-db=invoices")
-def a_database_that_does_not_exist(make: Make) -> Iterator[Sandbox]:
+def a_database_that_does_not_exist(make):
     yield make_cluster(make)
 
 
 @situation("nodes_disconnected", (4, 0, 3, 4))
-def a_member_that_is_cut_off(make: Make) -> Iterator[Sandbox]:
+def a_member_that_is_cut_off(make):
     """The disconnected pod may start, because no client has written since it was cut off."""
     sandbox = make_cluster(make)
     pass_time(sandbox)
@@ -595,7 +616,7 @@ def a_member_that_is_cut_off(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("seeding_unfinished", FAILS)
-def seeds_that_do_not_answer(make: Make) -> Iterator[Sandbox]:
+def seeds_that_do_not_answer(make):
     sandbox = make_cluster(make)
     seeding = Response(404, {"status": "seeding", "seeds": {}})
     configure(sandbox, sandbox.pods, "cluster/seedlist", "couchdb@elsewhere")
@@ -605,7 +626,7 @@ def seeds_that_do_not_answer(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("node_not_ready", FAILS)
-def another_reason_of_a_later_release(make: Make) -> Iterator[Sandbox]:
+def another_reason_of_a_later_release(make):
     sandbox = make_cluster(make)
     refusal = Response(404, {"status": "compacting"})
     intercept(sandbox, lambda _, request: refusal if request.path == "/_up" else None)
@@ -614,7 +635,7 @@ def another_reason_of_a_later_release(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("zone_too_small", FAILS)
-def a_placement_in_zones_without_members(make: Make) -> Iterator[Sandbox]:
+def a_placement_in_zones_without_members(make):
     sandbox = make_cluster(make)
     configure(sandbox, sandbox.pods, "cluster/placement", "a:2,b:1")
     yield sandbox
@@ -626,7 +647,7 @@ def a_placement_in_zones_without_members(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("members_stale", FAILS_EXCEPT_WAIT)
-def a_member_that_was_removed(make: Make) -> Iterator[Sandbox]:
+def a_member_that_was_removed(make):
     sandbox = make_cluster(make)
     add_member(sandbox, "couchdb-0", DEAD)
     yield sandbox
@@ -634,7 +655,7 @@ def a_member_that_was_removed(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("members_stale", FAILS_EXCEPT_WAIT)
-def a_member_that_no_statefulset_can_bring_back(make: Make) -> Iterator[Sandbox]:
+def a_member_that_no_statefulset_can_bring_back(make):
     sandbox, gone = make_cluster(make), "couchdb@10.1.2.3"
     add_member(sandbox, "couchdb-0", gone)
     yield sandbox
@@ -642,7 +663,7 @@ def a_member_that_no_statefulset_can_bring_back(make: Make) -> Iterator[Sandbox]
 
 
 @situation("volume_duplicated", FAILS_EXCEPT_WAIT)
-def a_statefulset_whose_copy_reaches_it(make: Make) -> Iterator[Sandbox]:
+def a_statefulset_whose_copy_reaches_it(make):
     sandbox = make_cluster(make)
     copy = sandbox.clone_into("stage")
     pass_time(sandbox)
@@ -653,7 +674,7 @@ def a_statefulset_whose_copy_reaches_it(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("replications_held", FAILS_EXCEPT_WAIT)
-def replications_that_are_held(make: Make) -> Iterator[Sandbox]:
+def replications_that_are_held(make):
     sandbox = make_cluster(make)
     put(
         sandbox, "couchdb-0", "/_replicator/r", {"source": "orders", "target": "http://a.example/b"}
@@ -662,31 +683,31 @@ def replications_that_are_held(make: Make) -> Iterator[Sandbox]:
     sandbox.rename(namespace="restored")
     pass_time(sandbox)
     assert run(sandbox, "adopt").code == 2, "it needs a choice for replications"
-    assert run(sandbox, "adopt", "--replications=hold").code == 0
+    run(sandbox, "adopt", "--replications=hold").expect(0)
     yield sandbox
-    assert run(sandbox, "adopt", "--replications=start").code == 0
+    run(sandbox, "adopt", "--replications=start").expect(0)
 
 
 @situation("session_secrets_differ", FAILS_EXCEPT_WAIT)
-def a_new_secret_on_one_pod(make: Make) -> Iterator[Sandbox]:
+def a_new_secret_on_one_pod(make):
     sandbox = make_cluster(make, version="3.4.3")
     sandbox.rotate(secret="another-secret-of-the-test")
     sandbox.restart("couchdb-1")
-    assert run(sandbox, pod="couchdb-1").code == 0
+    run(sandbox, pod="couchdb-1").expect(0)
     yield sandbox
     for pod in ("couchdb-0", "couchdb-2"):
         sandbox.restart(pod)
 
 
 @situation("settings_differ", FIXED_BY_RUN)
-def a_container_that_was_restarted(make: Make) -> Iterator[Sandbox]:
+def a_container_that_was_restarted(make):
     sandbox = make_cluster(make)
     sandbox.restart("couchdb-1")
     yield sandbox
 
 
 @situation("settings_differ", FIXED_BY_RUN)
-def all_containers_were_restarted(make: Make) -> Iterator[Sandbox]:
+def all_containers_were_restarted(make):
     sandbox = make_cluster(make)
     for pod in sandbox.pods:
         sandbox.restart(pod)
@@ -694,7 +715,7 @@ def all_containers_were_restarted(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("session_secret_missing", FIXED_BY_RUN, also=["settings_differ"])
-def no_session_secret(make: Make) -> Iterator[Sandbox]:
+def no_session_secret(make):
     sandbox = make_cluster(make, secret=False)
     for pod in sandbox.pods:
         sandbox.restart(pod)
@@ -705,7 +726,7 @@ def no_session_secret(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("copies_unavailable", FAILS, also=["copies_too_few", "members_stale"])
-def the_second_copy_was_scaled_away(make: Make) -> Iterator[Sandbox]:
+def the_second_copy_was_scaled_away(make):
     sandbox = make_cluster(make, 4)
     create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[2:]})
     volume = sandbox.volume("couchdb-3")
@@ -717,15 +738,15 @@ def the_second_copy_was_scaled_away(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("copies_too_few", WARNS)
-def a_database_with_one_copy(make: Make) -> Iterator[Sandbox]:
+def a_database_with_one_copy(make):
     sandbox = make_cluster(make)
     put(sandbox, "couchdb-0", "/single?n=1")
     yield sandbox
-    assert run(sandbox, "rebalance").code == 0
+    run(sandbox, "rebalance").expect(0)
 
 
 @situation("security_differs", WARNS, deleted=[("orders", "_security")])
-def permissions_were_changed_while_a_node_was_away(make: Make) -> Iterator[Sandbox]:
+def permissions_were_changed_while_a_node_was_away(make):
     sandbox = make_cluster(make, 2)
     sandbox.stop("couchdb-1")
     put(sandbox, "couchdb-0", "/orders/_security", {})
@@ -736,7 +757,7 @@ def permissions_were_changed_while_a_node_was_away(make: Make) -> Iterator[Sandb
 
 
 @situation("volume_unverified", WARNS)
-def a_lost_volume_that_couchdb_has_refilled(make: Make) -> Iterator[Sandbox]:
+def a_lost_volume_that_couchdb_has_refilled(make):
     sandbox = form_cluster(make(3))  # CouchDB would not refill APPLICATION
     put(sandbox, "couchdb-0", ANN, USER)
     sandbox.wipe("couchdb-1", config=False)
@@ -745,7 +766,7 @@ def a_lost_volume_that_couchdb_has_refilled(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("copies_incomplete", (4, 4, 3, 4))
-def a_copy_without_the_latest_documents(make: Make) -> Iterator[Sandbox]:
+def a_copy_without_the_latest_documents(make):
     sandbox = make_cluster(make)
     sandbox.pause_replication("couchdb-1")
     sandbox.stop("couchdb-1")
@@ -758,7 +779,7 @@ def a_copy_without_the_latest_documents(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("pvc_deleted", (0, 0, 3, 4))
-def somebody_has_deleted_a_pvc(make: Make) -> Iterator[Sandbox]:
+def somebody_has_deleted_a_pvc(make):
     sandbox = make_cluster(make)
     metadata = {"name": "data-couchdb-1", "deletionTimestamp": "2026-05-04T10:00:00Z"}
     sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": metadata})
@@ -767,7 +788,7 @@ def somebody_has_deleted_a_pvc(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("copies_outdated", FAILS, deleted=[("orders", "first")], also=["settings_differ"])
-def a_snapshot_from_before_a_purge(make: Make) -> Iterator[Sandbox]:
+def a_snapshot_from_before_a_purge(make):
     sandbox = make_cluster(make)
     pass_time(sandbox)
     volume = sandbox.volume("couchdb-1")
@@ -776,14 +797,14 @@ def a_snapshot_from_before_a_purge(make: Make) -> Iterator[Sandbox]:
     pass_time(sandbox)
     sandbox.restore("couchdb-1", volume)
     yield sandbox
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox, "adopt").expect(0)
 
 
 # --- warnings and information ---
 
 
 @situation("shards_lost", (3, 0, 3, 3), also=["copies_too_few"])
-def the_last_copies_were_lost(make: Make) -> Iterator[Sandbox]:
+def the_last_copies_were_lost(make):
     sandbox = make_cluster(make)
     lost = sandbox.pods[1:]
     pass_time(sandbox)  # the nodes must know each other before the database is created
@@ -795,14 +816,14 @@ def the_last_copies_were_lost(make: Make) -> Iterator[Sandbox]:
     for pod in lost:
         sandbox.start(pod)
     pass_time(sandbox)
-    assert run(sandbox).code == 3
+    run(sandbox).expect(3)
     yield sandbox
-    assert run(sandbox, "run", "--accept-data-loss").code == 0
+    run(sandbox, "run", "--accept-data-loss").expect(0)
     assert "shards_lost" not in run(sandbox, "check").problems
 
 
 @situation("versions_differ", WARNS)
-def an_upgrade_under_way(make: Make) -> Iterator[Sandbox]:
+def an_upgrade_under_way(make):
     sandbox = make_cluster(make, version="3.4.3")
     sandbox.upgrade("couchdb-1", "3.5.2")
     yield form_cluster(sandbox)
@@ -811,7 +832,7 @@ def an_upgrade_under_way(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("administrators_differ", WARNS)
-def an_administrator_on_one_node(make: Make) -> Iterator[Sandbox]:
+def an_administrator_on_one_node(make):
     sandbox = make_cluster(make)
     configure(sandbox, ["couchdb-1"], "admins/bob", "password-of-bob")
     yield sandbox
@@ -819,26 +840,24 @@ def an_administrator_on_one_node(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("settings_unsaved", WARNS)
-def a_read_only_ini_file(make: Make) -> Iterator[Sandbox]:
+def a_read_only_ini_file(make):
     sandbox = make_cluster(make)
     sandbox.restart("couchdb-1")
     sandbox.node("couchdb-1").config.write_error = "erofs"
-    assert run(sandbox).code == 0
+    run(sandbox).expect(0)
     yield sandbox
     sandbox.restart("couchdb-1")
 
 
 @situation("uuid_not_configured", WARNS)
-def another_uuid_on_all_nodes(make: Make) -> Iterator[Sandbox]:
+def another_uuid_on_all_nodes(make):
     sandbox = make_cluster(make)
     former = ask(sandbox, "couchdb-0", "/")["uuid"]
-    configure(sandbox, sandbox.pods, "couchdb/uuid", "a" * 32)
-    yield sandbox
-    configure(sandbox, sandbox.pods, "couchdb/uuid", former)
+    return with_setting(sandbox, "couchdb/uuid", "a" * 32, former)
 
 
 @situation("uuid_not_configured", WARNS, pod_name="couchdb-0")
-def one_node_without_a_uuid(make: Make) -> Iterator[Sandbox]:
+def one_node_without_a_uuid(make):
     sandbox = form_cluster(make(1))
     yield sandbox
     statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
@@ -850,59 +869,38 @@ def one_node_without_a_uuid(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("node_name_unsuitable", WARNS)
-def nodes_named_after_ip_addresses(make: Make) -> Iterator[Sandbox]:
+def nodes_named_after_ip_addresses(make):
     names = {f"couchdb-{n}": {"name": f"couchdb@10.0.0.{n}"} for n in range(3)}
     sandbox = make_cluster(make, pod_options=names)
     yield sandbox
     restart_with_own_name(sandbox, *sandbox.pods)
-    assert run(sandbox, "adopt").code == 0
+    run(sandbox, "adopt").expect(0)
 
 
 @situation("storage_not_persistent", WARNS, deleted=[("orders", DEVICE)])
-def data_in_an_empty_dir(make: Make) -> Iterator[Sandbox]:
-    sandbox = make_cluster(make)
-    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
-    (pvc,) = statefulset["spec"].pop("volumeClaimTemplates")
-    volume = {"name": pvc["metadata"]["name"], "emptyDir": {}}
-    statefulset["spec"]["template"]["spec"]["volumes"] = [volume]
-    sandbox.api.put(statefulset)
-    yield sandbox
-    statefulset["spec"]["volumeClaimTemplates"] = [pvc]
-    sandbox.api.put(statefulset)
-    move_to_new_volumes(sandbox)
+def data_in_an_empty_dir(make):
+    return without_own_volumes(make, emptyDir={})
 
 
 @situation("storage_not_persistent", WARNS)
-def data_beside_the_volume(make: Make) -> Iterator[Sandbox]:
+def data_beside_the_volume(make):
     sandbox = make_cluster(make, ini={"couchdb": {"database_dir": "/data"}})
     yield sandbox
     configure(sandbox, sandbox.pods, "couchdb/database_dir", "./data")
 
 
 @situation("storage_shared", WARNS, deleted=[("orders", DEVICE)])
-def one_folder_on_a_file_server(make: Make) -> Iterator[Sandbox]:
-    sandbox = make_cluster(make)
-    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
-    (pvc,) = statefulset["spec"].pop("volumeClaimTemplates")
-    volume = {"name": pvc["metadata"]["name"], "nfs": {"server": "files", "path": "/"}}
-    statefulset["spec"]["template"]["spec"]["volumes"] = [volume]
-    sandbox.api.put(statefulset)
-    yield sandbox
-    statefulset["spec"]["volumeClaimTemplates"] = [pvc]
-    sandbox.api.put(statefulset)
-    move_to_new_volumes(sandbox)
+def one_folder_on_a_file_server(make):
+    return without_own_volumes(make, nfs={"server": "files", "path": "/"})
 
 
 @situation("cluster_n_unsuitable", WARNS)
-def two_copies_among_three_nodes(make: Make) -> Iterator[Sandbox]:
-    sandbox = make_cluster(make)
-    configure(sandbox, sandbox.pods, "cluster/n", "2")
-    yield sandbox
-    configure(sandbox, sandbox.pods, "cluster/n", "3")
+def two_copies_among_three_nodes(make):
+    return with_setting(make_cluster(make), "cluster/n", "2", "3")
 
 
 @situation("zone_missing", WARNS)
-def a_member_without_a_zone(make: Make) -> Iterator[Sandbox]:
+def a_member_without_a_zone(make):
     sandbox = make_cluster(make)
     set_zones(sandbox, ["a", "b", ""])
     configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:1")
@@ -911,30 +909,30 @@ def a_member_without_a_zone(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("placement_broken", WARNS, also=["nodes_empty"])
-def a_database_that_is_older_than_the_placement(make: Make) -> Iterator[Sandbox]:
+def a_database_that_is_older_than_the_placement(make):
     """The zones are only in ``_nodes``: Kubernetes knows none."""
     sandbox = make_cluster(make)
     sandbox.scale(4)
     set_zones(form_cluster(sandbox), "aabc")
     configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:1,c:1")
     yield sandbox
-    assert run(sandbox, "rebalance").code == 0
+    run(sandbox, "rebalance").expect(0)
 
 
 @situation("node_closed", (0, 0, 3, 4))
-def a_run_that_was_killed_during_a_refill(make: Make) -> Iterator[Sandbox]:
+def a_run_that_was_killed_during_a_refill(make):
     sandbox = make_cluster(make)
     pass_time(sandbox)
     sandbox.pause_replication("couchdb-1")
     sandbox.lose_volume("couchdb-1")
-    assert run(sandbox, "--timeout=2s", pod="couchdb-1").code == 4
+    run(sandbox, "--timeout=2s", pod="couchdb-1").expect(4)
     sandbox.resume_replication("couchdb-1")
     pass_time(sandbox)
     yield sandbox
 
 
 @situation("node_closed", (0, 0, 3, 4))
-def a_node_that_has_restarted_closed(make: Make) -> Iterator[Sandbox]:
+def a_node_that_has_restarted_closed(make):
     sandbox = make_cluster(make)
     sandbox.node("couchdb-1").start_closed()
     sandbox.restart("couchdb-1")
@@ -943,34 +941,32 @@ def a_node_that_has_restarted_closed(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("zone_too_small", WARNS)
-def two_copies_in_a_zone_with_one_node(make: Make) -> Iterator[Sandbox]:
+def two_copies_in_a_zone_with_one_node(make):
     sandbox = make_cluster(make)
     set_zones(sandbox, "aab")
-    configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:2")
-    yield sandbox
-    configure(sandbox, sandbox.pods, "cluster/placement", "a:2,b:1")
+    return with_setting(sandbox, "cluster/placement", "a:1,b:2", "a:2,b:1")
 
 
 @situation("peruser_disabled", WARNS)
-def databases_for_users_that_couchdb_switched_off(make: Make) -> Iterator[Sandbox]:
+def databases_for_users_that_couchdb_switched_off(make):
     sandbox = make_cluster(make, ini={"couch_peruser": {"enable": "false"}})
     yield sandbox
     configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
 
 
 @situation("copies_too_few", WARNS)
-def a_shard_map_that_names_a_removed_node(make: Make) -> Iterator[Sandbox]:
+def a_shard_map_that_names_a_removed_node(make):
     sandbox, path = make_cluster(make), SHARD_MAP
     shard_map = ask(sandbox, "couchdb-0", path)
     shard_map["by_range"] = {key: [*names, DEAD] for key, names in shard_map["by_range"].items()}
     shard_map["by_node"][DEAD] = [*shard_map["by_range"]]
     put(sandbox, "couchdb-0", path, shard_map)
     yield sandbox
-    assert run(sandbox, "rebalance").code == 0
+    run(sandbox, "rebalance").expect(0)
 
 
 @situation("shards_splitting", (0, 0, 0, 0))
-def a_split_that_was_stopped(make: Make) -> Iterator[Sandbox]:
+def a_split_that_was_stopped(make):
     sandbox = make_cluster(make)
     path = next(path for path in sandbox.node("couchdb-0").volume.shards if "/orders." in path)
     jobs = {"jobs": [{"id": "001-a", "source": path, "job_state": "stopped"}]}
@@ -982,7 +978,7 @@ def a_split_that_was_stopped(make: Make) -> Iterator[Sandbox]:
 @situation(
     "files_obsolete", WARNS, deleted=[("orders", name) for name in ("first", "late", *APPLICATION)]
 )
-def a_database_that_was_deleted_while_a_node_was_away(make: Make) -> Iterator[Sandbox]:
+def a_database_that_was_deleted_while_a_node_was_away(make):
     """Afterwards, a client has written a document through the node that missed the deletion.
 
     Here the operator gives it up. tests/diagnose/test_remedies.py saves such documents.
@@ -1003,7 +999,7 @@ def a_database_that_was_deleted_while_a_node_was_away(make: Make) -> Iterator[Sa
 
 
 @situation("members_external", WARNS)
-def a_member_of_another_statefulset(make: Make) -> Iterator[Sandbox]:
+def a_member_of_another_statefulset(make):
     sandbox = make_cluster(make)
     other = make(1, statefulset="zone-b", beside=sandbox)
     add_member(sandbox, "couchdb-0", other.nodes["zone-b-0"].name)
@@ -1013,7 +1009,7 @@ def a_member_of_another_statefulset(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("moves_unfinished", WARNS)
-def a_move_that_was_interrupted(make: Make) -> Iterator[Sandbox]:
+def a_move_that_was_interrupted(make):
     """The shard map lists an additional copy, which is not verified yet."""
     sandbox = make_cluster(make, 4)
     shard_map = ask(sandbox, "couchdb-0", SHARD_MAP)
@@ -1027,20 +1023,20 @@ def a_move_that_was_interrupted(make: Make) -> Iterator[Sandbox]:
     for name, content in APPLICATION.items():  # a move copies these first
         put(sandbox, "couchdb-0", f"/orders/{name}", content)
     yield sandbox
-    assert run(sandbox, "rebalance").code == 0
+    run(sandbox, "rebalance").expect(0)
     assert "couchdiscover" not in ask(sandbox, "couchdb-0", SHARD_MAP)
 
 
 @situation("nodes_empty", WARNS)
-def a_scale_up(make: Make) -> Iterator[Sandbox]:
+def a_scale_up(make):
     sandbox = make_cluster(make)
     sandbox.scale(4)
     yield form_cluster(sandbox)
-    assert run(sandbox, "rebalance").code == 0
+    run(sandbox, "rebalance").expect(0)
 
 
 @situation("zone_missing", WARNS)
-def a_scale_up_in_a_new_zone(make: Make) -> Iterator[Sandbox]:
+def a_scale_up_in_a_new_zone(make):
     """``rebalance`` keeps copies in their zone, so it cannot help."""
     sandbox = make_cluster(make)
     sandbox.scale(4)
@@ -1053,25 +1049,25 @@ def a_scale_up_in_a_new_zone(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("drain_active", WARNS)
-def a_drain_before_the_scale_down(make: Make) -> Iterator[Sandbox]:
+def a_drain_before_the_scale_down(make):
     sandbox = make_cluster(make, 4)
-    assert run(sandbox, "drain", "--replicas=3").code == 0
+    run(sandbox, "drain", "--replicas=3").expect(0)
     yield sandbox
-    assert run(sandbox, "drain", "--cancel").code == 0
+    run(sandbox, "drain", "--cancel").expect(0)
 
 
 @situation("copies_concentrated", WARNS, also=["nodes_empty"])
-def a_third_zone_that_was_added_later(make: Make) -> Iterator[Sandbox]:
+def a_third_zone_that_was_added_later(make):
     sandbox = make_cluster(make)
     sandbox.scale(4)
     place(form_cluster(sandbox), "aabc")
     yield sandbox
-    assert run(sandbox, "rebalance").code == 0
+    run(sandbox, "rebalance").expect(0)
     assert places_of(sandbox, "aabc") == {"abc"}
 
 
 @situation("files_left", WARNS)
-def a_rebalance_with_global_changes(make: Make) -> Iterator[Sandbox]:
+def a_rebalance_with_global_changes(make):
     sandbox = make_cluster(make)
     put(sandbox, "couchdb-0", "/_global_changes")
     create_large_database(sandbox, "large")
@@ -1087,16 +1083,16 @@ def a_rebalance_with_global_changes(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("copies_too_few", WARNS)
-def a_scale_up_from_one_node(make: Make) -> Iterator[Sandbox]:
+def a_scale_up_from_one_node(make):
     """The databases still have one copy only."""
     sandbox = make_cluster(make, 1)
     sandbox.scale(3)
     yield form_cluster(sandbox)
-    assert run(sandbox, "rebalance").code == 0
+    run(sandbox, "rebalance").expect(0)
 
 
 @situation("configuration_differs", WARNS)
-def a_setting_that_was_sent_through_the_service(make: Make) -> Iterator[Sandbox]:
+def a_setting_that_was_sent_through_the_service(make):
     sandbox = make_cluster(make)
     configure(sandbox, ["couchdb-1"], "cors/origins", "app://notes.example")
     yield sandbox
@@ -1104,7 +1100,7 @@ def a_setting_that_was_sent_through_the_service(make: Make) -> Iterator[Sandbox]
 
 
 @situation("pod_not_ready", (0, 0, 3, 4))
-def a_login_that_was_required_over_http(make: Make) -> Iterator[Sandbox]:
+def a_login_that_was_required_over_http(make):
     sandbox = make_cluster(make)
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
     configure(sandbox, sandbox.pods, "chttpd/require_valid_user", "true")
@@ -1113,7 +1109,7 @@ def a_login_that_was_required_over_http(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("pod_not_ready", WARNS, also=["configuration_differs"])
-def a_login_that_was_required_on_one_node(make: Make) -> Iterator[Sandbox]:
+def a_login_that_was_required_on_one_node(make):
     sandbox = make_cluster(make)
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
     configure(sandbox, ["couchdb-1"], "chttpd/require_valid_user", "true")
@@ -1122,7 +1118,7 @@ def a_login_that_was_required_on_one_node(make: Make) -> Iterator[Sandbox]:
 
 
 @situation("purge_checkpoints_outdated", WARNS)
-def a_drained_member_that_was_removed_by_hand(make: Make) -> Iterator[Sandbox]:
+def a_drained_member_that_was_removed_by_hand(make):
     sandbox = make_cluster(make, 4)
     former = sandbox.nodes["couchdb-3"].name
     put(sandbox, "couchdb-0", "/purged?q=4")  # each node gets copies
