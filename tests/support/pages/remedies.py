@@ -2,7 +2,7 @@
 
 A sandbox has no containers, so kubectl is a stand-in: ``kubectl exec`` runs its command on this
 machine, where curl's configuration redirects localhost:5984 to the pod's node. Any other call of
-kubectl is only recorded. tests/e2e/test_problems.py uses the real kubectl, as does
+kubectl is only recorded. tests/e2e/test_volumes.py uses the real kubectl, as does
 ``copy_database``.
 """
 
