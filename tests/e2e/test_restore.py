@@ -172,7 +172,8 @@ def test_a_backup_is_taken(namespace, cluster, reader, client):
 def test_no_log_contains_a_secret(namespace, reader):
     secrets = saved_secrets(reader) | {"rotated": "a-rotated-secret"}
     del secrets["COUCHDB_USER"]
-    namespace.ask(POD, "/_node/_local/_config/_reload", "POST", {})
+    namespace.ask(POD, "/_node/_local/_config/_reload", "POST", {})  # briefly closes the node
+    wait_until(lambda: namespace.ask(POD, "/_up")["status"] == "ok", 120, pause=1)
     namespace.ask(POD, "/_node/_local/_config/chttpd_auth/secret", "PUT", secrets["rotated"])
     logs = namespace.kubectl("logs", OUR_PODS, "--all-containers", "--tail=-1")
     assert "chttpd_auth" in logs

@@ -477,7 +477,7 @@ def test_a_machine_with_two_pods_is_drained_while_dns_is_cached(
                 machine,
                 f"--pod-selector={OUR_PODS}",
                 "--delete-emptydir-data",
-                "--timeout=3s",
+                "--timeout=15s",
             )
         reader.follow(PAGE, UNCORDON, NODE=machine)
         assert f"node/{machine} drained" in reader.follow(PAGE, DRAIN_TWO, NODE=machine)
