@@ -50,6 +50,9 @@ class Timeline:
         self.restarts = Counter[str]()
         intercept(sandbox, self.note)
 
+    def waits_for_indexes(self, request):
+        return request.path == "/_active_tasks" and len(self.filled) == len(NAMES)
+
     def note(self, pod, request):
         self.restarts[pod] += request.path.endswith("/_restart")
         if request.path.endswith("/_dbs/_bulk_docs"):
@@ -58,7 +61,6 @@ class Timeline:
                 times[document["_id"]] = self.now()
         elif request.method == "PUT" and request.target.count("/") == 3:
             self.filled |= {name: self.now() for name in NAMES if f"/{name}." in request.path}
-        return
 
 
 def test_the_waits_overlap_and_stay_as_long(make_sandbox):
@@ -167,7 +169,7 @@ def test_a_copy_gets_the_writes_of_its_wait_before_it_is_named(make_sandbox):
 
     def write_and_look(pod, request):
         timeline.note(pod, request)
-        if request.path == "/_active_tasks" and len(timeline.filled) == len(NAMES) and not written:
+        if timeline.waits_for_indexes(request) and not written:
             written.extend(late)
             for name in late:
                 put(sandbox, "couchdb-0", f"/db0/{name}", {})
@@ -189,14 +191,13 @@ def test_databases_that_are_deleted_meanwhile_cause_no_second_restart(make_sandb
 
     def delete(pod, request):
         timeline.note(pod, request)
-        if request.path == "/_active_tasks" and len(timeline.filled) == len(NAMES) and not deleted:
+        if timeline.waits_for_indexes(request) and not deleted:
             deleted.append([*timeline.filled][-1])
             ask(sandbox, "couchdb-0", f"/{deleted[0]}", "DELETE")
 
     intercept(sandbox, delete)
-    ended = run(sandbox, *DRAIN)
-    ended.expect(0)
-    assert (+timeline.restarts) == {"couchdb-3": 1}, ended.last_line
+    run(sandbox, *DRAIN).expect(0)
+    assert +timeline.restarts == {"couchdb-3": 1}
     assert send_request(sandbox, "couchdb-1", f"/{deleted[0]}").status_code == 404
 
 
@@ -234,5 +235,4 @@ def test_the_last_verification_may_take_longer_than_the_timeout(make_sandbox):
             sandbox.network.sleep(3.0)
 
     intercept(sandbox, slow_down)
-    ended = run(sandbox, *DRAIN, "--timeout=40s")
-    ended.expect(0)
+    run(sandbox, *DRAIN, "--timeout=40s").expect(0)

@@ -15,9 +15,9 @@ from couchdiscover.commands.move.apply import copies, file_settings, fills, link
 from couchdiscover.commands.move.old_files import FILL_MARKER
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.http import Response, Wire
-from tests.support.checks.guard import Guard
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, create_database_on, intercept, put
+from tests.support.setups.move_trouble import VIEW, act_once, answer_with, kill_when
+from tests.support.setups.nodes import ask, create_database_on, intercept, put
 from tests.support.setups.places import place
 from tests.support.setups.situations import configure, make_cluster, pass_time
 
@@ -25,8 +25,6 @@ pytestmark = pytest.mark.slow
 
 OLD, FIRST = "couchdb-3", "couchdb-0"
 DRAIN = "drain", f"--pod={OLD}"
-VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
-READY = {"httpGet": {"path": "/_up", "port": 5984}, "periodSeconds": 5}
 
 
 class Database:
@@ -86,34 +84,6 @@ class Database:
         return not self.sandbox.node(OLD).running
 
 
-def act_once(sandbox, is_due, act):
-    """Acts before the first request at which it is due. The result is empty until then."""
-    done = list[bool]()
-
-    def look(_pod, _request):
-        if not done and is_due():
-            done.append(True)
-            act()
-
-    intercept(sandbox, look)
-    return done
-
-
-def kill_when(sandbox, is_due, *words):
-    """Runs a command that gets no answers once it is due."""
-    is_dead = False
-
-    def lose(_pod, _request):
-        nonlocal is_dead
-        is_dead = is_dead or is_due()
-        return Wire(reset=True) if is_dead else None
-
-    intercept(sandbox, lose)
-    run(sandbox, *words, "--timeout=45s").expect(4)
-    assert is_dead
-    sandbox.intercept = None
-
-
 CASES = [
     *((copies, "is_filled") for copies in (1, 3)),
     *itertools.product((1, 2, 3, 4), ("is_named", "is_restarting")),
@@ -124,9 +94,11 @@ CASES = [
 @pytest.mark.in_ci
 def test_each_write_in_each_phase(make_sandbox, copies, phase):
     database = Database(make_sandbox, copies)
-    done = act_once(database.sandbox, lambda: getattr(database, phase), database.change_everything)
+    done = act_once(
+        database.sandbox, lambda _: getattr(database, phase), database.change_everything
+    )
     run(database.sandbox, *DRAIN).expect(0)
-    assert done == [True]
+    assert done
     assert database.send("GET", "_local/edited")["new"]
 
 
@@ -134,12 +106,12 @@ def test_each_write_in_each_phase(make_sandbox, copies, phase):
 def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox, copies):
     database = Database(make_sandbox, copies)
 
-    def write_and_die():
+    def write_and_die(_request):
         if is_due := database.is_restarting and database.is_named:
             database.change_everything()
         return is_due
 
-    kill_when(database.sandbox, write_and_die, *DRAIN)
+    kill_when(database.sandbox, write_and_die, *DRAIN).expect(4)
     assert run(database.sandbox, *DRAIN).code == 0
     assert database.send("GET", "_local/edited")["new"]
     assert database.send("GET", "_local/deleted")["error"] == "not_found"
@@ -151,7 +123,7 @@ def test_a_second_change_of_the_purge_limit(make_sandbox, phase, limit):
     database = Database(make_sandbox, 1)
     set_limit = partial(database.send, "PUT", "_purged_infos_limit")
     set_limit(5000)
-    act_once(database.sandbox, lambda: getattr(database, phase), lambda: set_limit(limit))
+    act_once(database.sandbox, lambda _: getattr(database, phase), lambda: set_limit(limit))
     run(database.sandbox, *DRAIN).expect(0)
     assert database.send("GET", "_purged_infos_limit") == limit
 
@@ -159,7 +131,9 @@ def test_a_second_change_of_the_purge_limit(make_sandbox, phase, limit):
 def test_the_purge_limit_outlasts_a_kill_after_the_last_edit(make_sandbox):
     database = Database(make_sandbox, 1)
     database.send("PUT", "_purged_infos_limit", 5000)
-    kill_when(database.sandbox, lambda: OLD not in str(database.send("GET", "_shards")), *DRAIN)
+    kill_when(
+        database.sandbox, lambda _: OLD not in str(database.send("GET", "_shards")), *DRAIN
+    ).expect(4)
     run(database.sandbox, *DRAIN).expect(0)
     assert database.send("GET", "_purged_infos_limit") == 5000
 
@@ -168,11 +142,10 @@ def test_an_unconfirmed_purge_limit_is_set_again(make_sandbox):
     database = Database(make_sandbox, 1)
     database.send("PUT", "_purged_infos_limit", 5000)
 
-    def lose(_pod, request):
-        sets_limit = request.method == "PUT" and request.path.endswith("/_purged_infos_limit")
-        return Wire(reset=True) if sets_limit and database.is_named else None
+    def sets_limit(request):
+        return request.method == "PUT" and request.path.endswith("/_purged_infos_limit")
 
-    intercept(database.sandbox, lose)
+    answer_with(database.sandbox, Wire(reset=True), lambda r: sets_limit(r) and database.is_named)
     run(database.sandbox, *DRAIN).expect(0)
     assert database.send("GET", "_purged_infos_limit") == 5000
 
@@ -187,16 +160,15 @@ def test_a_purge_during_a_move_gets_a_warning(make_sandbox, phase, is_killed):
     database = Database(make_sandbox, 1)
     purge = {"d2": [database.revision("d2")]}
 
-    def is_due():
+    def is_due(_request):
         return bool(getattr(database, phase))
 
     if is_killed:
-        kill_when(database.sandbox, is_due, *DRAIN)
+        kill_when(database.sandbox, is_due, *DRAIN).expect(4)
         database.send("POST", "_purge", purge)
     else:
         act_once(database.sandbox, is_due, lambda: database.send("POST", "_purge", purge))
-    ended = run(database.sandbox, *DRAIN)
-    ended.expect(0)
+    ended = run(database.sandbox, *DRAIN).expect(0)
     assert ended.err.count(f"{PURGED}: {database.name}.") == 1
     assert "only the same revisions again, and skip documents that" in ended.err
 
@@ -204,9 +176,8 @@ def test_a_purge_during_a_move_gets_a_warning(make_sandbox, phase, is_killed):
 def test_a_purge_before_a_move_gets_no_warning(make_sandbox):
     database = Database(make_sandbox, 3)
     database.send("POST", "_purge", {"d2": [database.revision("d2")]})
-    act_once(database.sandbox, lambda: database.is_named, lambda: database.send("PUT", "new", {}))
-    ended = run(database.sandbox, *DRAIN)
-    ended.expect(0)
+    act_once(database.sandbox, lambda _: database.is_named, lambda: database.send("PUT", "new", {}))
+    ended = run(database.sandbox, *DRAIN).expect(0)
     assert PURGED not in ended.err
 
 
@@ -216,7 +187,7 @@ def test_the_check_objects_if_the_source_always_wins(make_sandbox, monkeypatch):
 
     monkeypatch.setattr(file_settings, "is_source_newer", differs)
     database = Database(make_sandbox, 1)
-    act_once(database.sandbox, lambda: database.is_restarting, database.change_everything)
+    act_once(database.sandbox, lambda _: database.is_restarting, database.change_everything)
     monkeypatch.setattr("couchdiscover.commands.move.journal.Copied.includes", lambda *_: False)
     with pytest.raises(AssertionError, match=r"_local/edited is .* was acknowledged"):
         run(database.sandbox, *DRAIN)
@@ -259,17 +230,15 @@ def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox):
 
 def test_a_local_document_begins_again_at_its_first_revision(make_sandbox):
     """This happens right before the shard map lists the new copy, which has the higher revision."""
-    database, done = Database(make_sandbox, 1), list[bool]()
+    database = Database(make_sandbox, 1)
     database.send("PUT", "_local/counted", {"_rev": "0-6"})
-
-    def write(_pod, request):
-        if request.path.endswith("/_dbs/_bulk_docs") and database.is_filled and not done:
-            done.append(True)
-            database.send("PUT", "_local/counted", {"new": True})
-
-    intercept(database.sandbox, write)
+    done = act_once(
+        database.sandbox,
+        lambda request: request.path.endswith("/_dbs/_bulk_docs") and database.is_filled,
+        lambda: database.send("PUT", "_local/counted", {"new": True}),
+    )
     run(database.sandbox, *DRAIN).expect(0)
-    assert done == [True]
+    assert done
     assert database.send("GET", "_local/counted")["new"]
 
 
@@ -289,8 +258,7 @@ def test_deletions_during_each_restart_of_a_scale_down_below_three(make_sandbox)
 
     configure(sandbox, sandbox.pods, "cluster/n", "2")
     intercept(sandbox, delete)
-    ended = run(sandbox, "drain", "--replicas=2")
-    ended.expect(0)
+    ended = run(sandbox, "drain", "--replicas=2").expect(0)
     assert left == {}, ended.last_line
     assert {sandbox.ask(FIRST, "GET", path).get("error") for path in deleted} == {"not_found"}
 
@@ -303,8 +271,7 @@ def test_dropping_copies_keeps_the_newest_local_document(make_sandbox):
     put(sandbox, "couchdb-1", path, {"at": 2, "_rev": first["rev"]})
     sandbox.start(FIRST)
     configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "1")
-    ended = run(sandbox, "scale", "--replicas=1", "--allow-one-copy")
-    ended.expect(0)
+    ended = run(sandbox, "scale", "--replicas=1", "--allow-one-copy").expect(0)
     assert ask(sandbox, FIRST, path)["at"] == 2, ended.last_line
     assert "differ in local documents" not in ended.err
 
@@ -363,7 +330,7 @@ def is_waiting(database):
     """Returns whether the filled copy has waited for its indexes for 20 s."""
     now, since = database.sandbox.network.now, list[float]()
 
-    def is_due():
+    def is_due(_request):
         if database.is_filled and not since:
             since.append(now())
         return bool(since) and now() > since[0] + 20
@@ -418,7 +385,7 @@ def test_a_document_that_becomes_busy_during_a_long_fill_stays_deleted(make_sand
         database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database)
     )
     run(database.sandbox, *DRAIN).expect(0)
-    assert done == [True]
+    assert done
     assert database.send("GET", "d1")["reason"] == "deleted"
 
 
@@ -429,7 +396,7 @@ def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(make_sandbox, mo
     assert [run(sandbox, *words).code for words in (DRAIN, ("drain", "--cancel"))] == [0, 0]
     done = act_once(sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
     run(sandbox, "drain", "--pod=couchdb-1").expect(0)
-    assert done == [True]
+    assert done
     assert database.send("GET", "d1")["reason"] == "deleted"
 
 
@@ -441,7 +408,7 @@ def test_clients_purge_and_update_between_two_runs(make_sandbox, monkeypatch, ha
     Without the fill marker, it could be an old copy with documents of its own.
     """
     database = with_index_wait(make_sandbox, monkeypatch)
-    kill_when(database.sandbox, is_waiting(database), *DRAIN)
+    kill_when(database.sandbox, is_waiting(database), *DRAIN).expect(4)
     assert is_marked(database)
     for file in () if has_fill_marker else database.sandbox.node(FIRST).volume.shards.values():
         file.local.pop(FILL_MARKER.partition("/")[2], None)
@@ -510,8 +477,7 @@ def test_a_long_index_build_after_one_failed_request(make_sandbox, monkeypatch):
         return Response(200, [task] if now() < began[0] + 600 else [])
 
     intercept(database.sandbox, build)
-    ended = run(database.sandbox, *DRAIN)
-    ended.expect(0)
+    ended = run(database.sandbox, *DRAIN).expect(0)
     assert failed == [True], ended.last_line
     assert re.search(r"phase 1 of \d, building indexes: \d+ changes? left", ended.err)
 
@@ -524,41 +490,5 @@ def test_the_disk_monitor_refuses_writes(make_sandbox):
         return rows if pod != OLD and request.path.endswith("/_dbs/_bulk_docs") else None
 
     intercept(sandbox, refuse)
-    ended = run(sandbox, *DRAIN)
-    assert ended.code == 3
+    ended = run(sandbox, *DRAIN).expect(3)
     assert "`insufficient_storage` on couchdb-0, couchdb-1, couchdb-2. Enlarge" in ended.last_line
-
-
-# --- a drained pod leaves the Service before it restarts ---
-
-
-@pytest.mark.parametrize("liveness", ["/_up", "/"])
-def test_a_pod_is_not_ready_when_it_restarts(make_sandbox, liveness):
-    """Three probes must fail, 5 s apart. A liveness probe that fails would kill CouchDB."""
-    sandbox, seen = Database(make_sandbox, 3).sandbox, dict[str, float]()
-    sandbox.edit_container(readinessProbe=READY, livenessProbe={"httpGet": {"path": liveness}})
-
-    def note(_pod, request, proceed):
-        seen.setdefault(request.path.rpartition("/")[2], sandbox.network.now())
-        return proceed()
-
-    guard = Guard(sandbox, note)
-    run(sandbox, *DRAIN).expect(0)
-    assert guard.harmful == []
-    if liveness == "/_up":
-        assert "maintenance_mode" not in seen
-    else:
-        assert seen["_restart"] - seen["maintenance_mode"] >= 18
-    assert sandbox.node(OLD).maintenance is None
-
-
-@pytest.mark.parametrize("command", [" ".join(DRAIN), "drain --cancel", "scale --replicas=4"])
-def test_a_killed_run_leaves_no_pod_out_of_the_service(make_sandbox: Make, command: str) -> None:
-    sandbox = Database(make_sandbox, 3).sandbox
-    sandbox.edit_container(readinessProbe=READY)
-    kill_when(sandbox, lambda: sandbox.node(OLD).maintenance == "nolb", *DRAIN)
-    assert "A drain has taken these pods out of" in run(sandbox, "check").out
-    ended = run(sandbox, *command.split())
-    ended.expect(0)
-    assert "resume_traffic" in ended.step_kinds, ended.last_line
-    assert sandbox.ask(OLD, "GET", "/_up")["status"] == "ok"

@@ -7,7 +7,6 @@ changes a database or the cluster meanwhile.
 
 import re
 from collections import Counter
-from collections.abc import Callable
 
 import pytest
 
@@ -16,7 +15,11 @@ from couchdiscover_sandbox.couchdb.documents import Document, edit
 from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.running.runs import call_after_requests, form_cluster, run
-from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.move_trouble import (
+    ERROR,
+    answer_with,
+    interrupt_when_named,
+)
 from tests.support.setups.nodes import (
     DOCUMENTS,
     ask,
@@ -31,18 +34,21 @@ from tests.support.setups.nodes import (
     separate,
 )
 from tests.support.setups.orders import grown
-from tests.support.setups.sandbox import Sandbox
+from tests.support.setups.scaling import edit_member
 
 MAP = "/_node/_local/_dbs/orders"
 THREE = {"couchdb-0", "couchdb-1", "couchdb-2"}
 
-pytestmark = pytest.mark.slow  # each takes seconds. test_clock.py has a drain for the usual tests
+pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=[observe.TINY_FILE_DOCUMENTS, -1], ids=["small", "large"], autouse=True)
-def few(request, monkeypatch):
-    """Runs each test twice: couchdiscover copies small files itself, and CouchDB the others."""
+@pytest.fixture(params=[observe.TINY_FILE_DOCUMENTS, -1], ids=["small", "large"])
+def file_size(request, monkeypatch):
+    """Runs a test twice: couchdiscover copies small files itself, and CouchDB the others."""
     monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", request.param)
+
+
+each_size = pytest.mark.usefixtures("file_size")
 
 
 def holders(sandbox):
@@ -57,20 +63,23 @@ def holders(sandbox):
     return {pods[name] for names in shards.values() for name in names}
 
 
+@each_size
 def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "check").problems == {"nodes_empty": "info"}
-    planned = run(sandbox, "rebalance", "--dry-run")
-    planned.expect(3, written=set())
+    planned = run(sandbox, "rebalance", "--dry-run").expect(3, written=set())
     assert "copy_shards" in planned.step_kinds
-    assert run(sandbox, "rebalance").code == 0
+    moved = run(sandbox, "rebalance").expect(0)
     assert holders(sandbox) > {"couchdb-3"}
-    again = run(sandbox, "rebalance")
-    again.expect(0, changed=set())
-    assert again.json["steps"] == []
+    progress = r"Moving (\d+) shard copies \(\d+ kB\), phase \d of 3, (\w+).*: .* left"
+    copies, phases = map(set, zip(*re.findall(progress, moved.err), strict=True))
+    assert copies == {str(moved.step_kinds.count("copy_shards"))}
+    assert {"copying", "finishing"} <= phases
+    run(sandbox, "rebalance").expect(0, changed=set(), steps=[])
     assert "copy_shards" in run(sandbox, "drain", "--replicas", "3", "--dry-run").step_kinds
-    ended = run(sandbox, "drain", "--replicas", "3")
-    assert "safe to scale StatefulSet couchdb to 3" in ended.last_line
+    # The waits for old requests take longer than this timeout, and count as progress.
+    drained = run(sandbox, "drain", "--replicas", "3", "--timeout", "10s")
+    drained.expect(0, "safe to scale StatefulSet couchdb to 3")
     assert holders(sandbox) == THREE
     put(sandbox, "couchdb-0", "/new")
     assert "couchdb-3" not in str(ask(sandbox, "couchdb-0", "/new/_shards"))
@@ -85,31 +94,6 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox):
     assert run(sandbox).steps == []
 
 
-def test_the_log_says_how_much_is_left(make_sandbox):
-    ended = run(grown(make_sandbox), "rebalance")
-    lines = re.findall(
-        r"Moving (\d+) shard copies \(\d+ kB\), phase \d of 3, (.*): .* left", ended.err
-    )
-    assert {int(copies) for copies, _ in lines} == {ended.step_kinds.count("copy_shards")}
-    assert {"copying", "finishing"} <= {phase.split()[0] for _, phase in lines}, lines
-
-
-@pytest.mark.parametrize("pod", [None, "couchdb-3"])
-def test_a_pod_comes_back_with_the_volume_that_was_emptied(make_sandbox, pod):
-    """The node still lists all members, but no member lists it, so ``run`` must add it again."""
-    sandbox = grown(make_sandbox)
-    assert run(sandbox, "drain", "--replicas", "3").code == 0
-    volume = sandbox.volume("couchdb-3")
-    sandbox.scale(3)
-    assert run(sandbox).code == 0
-    sandbox.scale(4, running=False)
-    sandbox.restore("couchdb-3", volume)
-    sandbox.start("couchdb-3")
-    assert "add_node" in run(sandbox, pod=pod).step_kinds
-    assert run(sandbox, "rebalance").code == 0
-    assert holders(sandbox) > {"couchdb-3"}
-
-
 @pytest.mark.parametrize("lost", [False, True])
 def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox, lost):
     """Scaling up, draining and scaling down again repairs the cluster.
@@ -122,9 +106,7 @@ def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox, lost):
     sandbox.scale(3)
     sandbox.network.skip(60)
     for command in ("run", "check", "rebalance"):
-        ended = run(sandbox, command, COUCHDISCOVER_TIMEOUT="3s")
-        assert ended.code == 3
-        assert "drain" in ended.last_line
+        run(sandbox, command, COUCHDISCOVER_TIMEOUT="3s").expect(3, "drain")
     sandbox.scale(4, running=False)
     if not lost:
         sandbox.restore("couchdb-3", volume)
@@ -137,60 +119,18 @@ def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox, lost):
     assert holders(sandbox) == THREE
 
 
-def test_databases_get_the_copies_that_they_lack(make_sandbox):
-    sandbox = form_cluster(make_sandbox(1))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.scale(3)
-    assert run(form_cluster(sandbox), "rebalance").code == 0
-    assert holders(sandbox) == THREE
-
-
-def test_a_drain_can_be_taken_back(make_sandbox):
-    sandbox = grown(make_sandbox)
-    assert run(sandbox, "drain", "--pod", "couchdb-3").code == 0
-    assert run(sandbox, "drain", "--cancel").code == 0
-    assert run(sandbox, "rebalance").code == 0
-    assert holders(sandbox) > {"couchdb-3"}
-
-
-def test_it_is_safe_once_every_member_knows_it(make_sandbox):
-    """A drain succeeds only when every member has seen the node's ``decom`` flag.
-
-    Until then, a member could place new databases on the drained node.
-    """
-    sandbox = grown(make_sandbox)
-    late = 0
-
-    def intercept(pod, request, proceed):
-        nonlocal late
-        answer = proceed()
-        if pod == "couchdb-1" and request.path.endswith("/_nodes/_all_docs") and late < 9:
-            late += 1
-            assert isinstance(answer, Response)
-            for row in answer.body["rows"]:
-                row["doc"].pop("decom", None)
-        return answer
-
-    sandbox.intercept = intercept
-    assert run(sandbox, "drain", "--pod", "couchdb-3").code == 0
-    assert late == 9
-
-
 def test_former_copies_stay_where_their_deletion_would_be_told(make_sandbox):
     sandbox = grown(make_sandbox)
     put(sandbox, "couchdb-0", "/_global_changes")
-    ended = run(sandbox, "drain", "--pod", "couchdb-0")
-    assert ended.code == 0
+    ended = run(sandbox, "drain", "--pod", "couchdb-0").expect(0)
     assert "delete_unused_copies" not in ended.step_kinds
     assert "couchdb-0" not in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
     assert {len(there) for there in count_documents(sandbox, "orders").values()} == {4}
-    again = run(sandbox, "drain", "--pod", "couchdb-0", "--dry-run")
-    again.expect(0, written=set())
+    run(sandbox, "drain", "--pod", "couchdb-0", "--dry-run").expect(0, written=set())
 
 
 def copied_by_hand(sandbox, pod, uuid):
-    """Somebody has copied a file to another node, and then both were written to. Returns its
-    path."""
+    """Returns the path of a file that somebody has copied to a pod. Both were written to since."""
     name = create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})
     put(sandbox, "couchdb-0", f"/{name}/old", {})
     sandbox.network.skip(60)
@@ -203,6 +143,7 @@ def copied_by_hand(sandbox, pod, uuid):
     return path
 
 
+@each_size
 @pytest.mark.parametrize("uuid", ["", "f" * 32])
 def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(make_sandbox, uuid):
     sandbox = grown(make_sandbox)
@@ -224,40 +165,35 @@ def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox):
     assert path in sandbox.node("couchdb-1").volume.shards
 
 
+def restart_the_sources(sandbox):
+    for pod in THREE:
+        sandbox.restart(pod)
+    sandbox.network.skip(60)
+    form_cluster(sandbox)
+
+
 def test_old_files_stay_until_their_node_was_restarted(make_sandbox, monkeypatch):
     """Until the restart, a request could still write to them. Only large files are mentioned."""
     sandbox = grown(make_sandbox)
     pretend_uptime(sandbox, THREE)  # a lower uptime shows the restart
-    ended = run(sandbox, "rebalance")
-    ended.expect(0)
-    assert "Old files" not in ended.err
+    assert "Old files" not in run(sandbox, "rebalance").expect(0).err
     monkeypatch.setattr("couchdiscover.commands.move.results.NOTABLE_BYTES", 1)
-    ended = run(sandbox, "rebalance")
-    ended.expect(0, "Old files still take")
-    assert "restart these pods" in ended.json["warnings"][0]
     files = {pod: set(sandbox.node(pod).volume.shards) for pod in sandbox.pods}
-    assert "delete_unused_copies" not in run(sandbox, "rebalance").step_kinds
-    for pod in THREE:
-        sandbox.restart(pod)
-    sandbox.network.skip(60)
-    assert form_cluster(sandbox)
-    ended = run(sandbox, "rebalance")
-    ended.expect(0)
-    assert set(ended.step_kinds) == {"delete_unused_copies"}, ended.last_line
+    ended = run(sandbox, "rebalance").expect(0, "Old files still take")
+    assert "restart these pods" in ended.json["warnings"][0]
+    assert "delete_unused_copies" not in ended.step_kinds
+    restart_the_sources(sandbox)
+    assert set(run(sandbox, "rebalance").expect(0).step_kinds) == {"delete_unused_copies"}
     assert any(set(sandbox.node(pod).volume.shards) < files[pod] for pod in THREE)
     assert holders(sandbox) > {"couchdb-3"}
 
 
 def test_a_deletion_that_comes_too_late_is_refused(make_sandbox):
-    """The command was paused right before it, so another run could have used the file
-    again."""
+    """The command was paused right before it, so another run could have used the file again."""
     sandbox = grown(make_sandbox)
     pretend_uptime(sandbox, THREE)  # a lower uptime shows the restart
     assert run(sandbox, "rebalance").code == 0
-    for pod in THREE:
-        sandbox.restart(pod)
-    sandbox.network.skip(60)
-    form_cluster(sandbox)
+    restart_the_sources(sandbox)
     late = list[tuple[str, Request]]()
 
     def hold(pod, request, proceed):
@@ -277,14 +213,12 @@ def test_a_deletion_that_comes_too_late_is_refused(make_sandbox):
 def test_to_take_one_drain_back_moves_nothing(make_sandbox):
     sandbox = grown(make_sandbox)
     for pod in ("couchdb-2", "couchdb-3"):
-        path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
-        put(sandbox, "couchdb-0", path, {**ask(sandbox, "couchdb-0", path), "decom": True})
-    sandbox.network.skip(60)
-    ended = run(sandbox, "drain", "--cancel", "--pod", "couchdb-3")
-    ended.expect(0, step_kinds=["uncordon_node"])
+        edit_member(sandbox, pod, decom=True)
+    run(sandbox, "drain", "--cancel", "--pod", "couchdb-3").expect(0, step_kinds=["uncordon_node"])
     assert holders(sandbox) == THREE
 
 
+@each_size
 def test_a_database_deleted_during_a_drain_leaves_no_files(make_sandbox):
     """An internal replication from the new copy can create the deleted source file again."""
     sandbox = grown(make_sandbox)
@@ -307,6 +241,7 @@ def test_a_database_deleted_during_a_drain_leaves_no_files(make_sandbox):
         assert not [path for path in sandbox.node(pod).volume.shards if "/more." in path], pod
 
 
+@each_size
 def test_a_database_recreated_during_a_drain_is_kept(make_sandbox):
     """Its deletion conflicts with a change of its shard map, which is deleted, too. The new
     database with the same name stays."""
@@ -343,6 +278,7 @@ def test_a_database_recreated_during_a_drain_is_kept(make_sandbox):
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == 1
 
 
+@each_size
 def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox):
     """That leaves a deleted revision of the map. It does not mean that the database was deleted."""
     sandbox = grown(make_sandbox)
@@ -369,31 +305,27 @@ def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox):
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == DOCUMENTS
 
 
+@each_size
 def test_what_was_interrupted_is_left_to_do(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "rebalance").code == 0
-    dies_when_copies_are_named(sandbox)
-    assert run(sandbox, "drain", "--replicas", "3", "--timeout", "3s").code == 4
-    sandbox.intercept = None
+    interrupt_when_named(sandbox, "drain", "--replicas", "3", timeout="3s")
     for words in ("drain --replicas 3", "drain --cancel", "rebalance"):
-        planned = run(sandbox, *words.split(), "--dry-run")
-        planned.expect(3, written=set())
+        run(sandbox, *words.split(), "--dry-run").expect(3, written=set())
     assert run(sandbox, "drain", "--replicas", "3").code == 0
 
 
+@each_size
 def test_finish_a_move_whose_source_is_gone(make_sandbox):
     """The StatefulSet was scaled down before an interrupted drain had ended."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "rebalance").code == 0
-    dies_when_copies_are_named(sandbox)
-    assert run(sandbox, "drain", "--replicas", "3", "--timeout", "3s").code == 4
-    sandbox.intercept = None
+    interrupt_when_named(sandbox, "drain", "--replicas", "3", timeout="3s")
     gone = sandbox.nodes["couchdb-3"].name
     sandbox.scale(3)
     remove_member(sandbox, "couchdb-0", gone)
     sandbox.network.skip(60)
-    ended = run(sandbox, "rebalance")
-    ended.expect(0)
+    run(sandbox, "rebalance").expect(0)
     assert holders(sandbox) == THREE
 
 
@@ -418,8 +350,7 @@ def test_where_copies_are_stuck_is_said_in_time(make_sandbox, monkeypatch):
     sandbox.stop("couchdb-1")
     sandbox.pause_replication("couchdb-3")
     call_after_requests(sandbox, "/", lambda: sandbox.start("couchdb-1"), 40)
-    ended = run(sandbox, "rebalance")
-    ended.expect(4)
+    ended = run(sandbox, "rebalance").expect(4)
     assert ended.json["elapsed_seconds"] < 330
     assert "couchdb-3" in ended.last_line
     assert "255.255.255.255" not in str(ask(sandbox, "couchdb-0", MAP))
@@ -427,6 +358,7 @@ def test_where_copies_are_stuck_is_said_in_time(make_sandbox, monkeypatch):
     assert max(map(float.__sub__, signs[1:], signs)) < 10, "another one might have begun"
 
 
+@each_size
 def test_a_password_that_was_changed_is_not_tried_for_each_file(make_sandbox):
     sandbox = grown(make_sandbox)
     refused = Counter[str]()
@@ -447,6 +379,7 @@ def test_a_password_that_was_changed_is_not_tried_for_each_file(make_sandbox):
     assert max(refused.values()) <= 6
 
 
+@each_size
 def test_new_copies_remember_as_many_purges(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
@@ -460,6 +393,7 @@ def test_new_copies_remember_as_many_purges(make_sandbox):
         assert ask(sandbox, "couchdb-0", f"/{name}/_purged_infos_limit") == 5000
 
 
+@each_size
 def test_another_node_has_its_address_by_now(make_sandbox):
     sandbox = grown(make_sandbox)
 
@@ -472,12 +406,6 @@ def test_another_node_has_its_address_by_now(make_sandbox):
     assert holders(sandbox) == {"couchdb-1", "couchdb-2", "couchdb-3"}
 
 
-def test_waits_for_requests_are_progress(make_sandbox):
-    """The waits for old requests take longer than the timeout, which must not end the run."""
-    sandbox = grown(make_sandbox)
-    assert run(sandbox, "drain", "--pod", "couchdb-0", "--timeout", "10s").code == 0
-
-
 def conflict(sandbox):
     """Two members change a map while they do not see each other."""
     separate(sandbox, "couchdb-1")
@@ -488,7 +416,7 @@ def conflict(sandbox):
     sandbox.network.skip(60)
 
 
-def configure(pod, setting, value):
+def sets(pod, setting, value):
     return lambda sandbox: put(sandbox, pod, f"/_node/_local/_config/{setting}", value)
 
 
@@ -503,33 +431,21 @@ def local_database(sandbox):
 
     def intercept(pod, request, proceed):
         answer = proceed()
-        if isinstance(answer, Response) and (pod, request.path) == (
-            "couchdb-3",
-            "/_node/_local/_all_dbs",
-        ):
-            return Response(200, [*answer.body, "legacy"])
-        return answer
+        is_listing = (pod, request.path) == ("couchdb-3", "/_node/_local/_all_dbs")
+        return Response(200, [*answer.body, "legacy"]) if is_listing else answer
 
     sandbox.intercept = intercept
 
 
-REFUSED: dict[str, tuple[str, int, Callable[[Sandbox], object]]] = {
+REFUSED = {
     "no pod": ("drain --pod couchdb-9", 2, lambda _: None),
     "more than there are": ("drain --replicas 5", 2, lambda _: None),
     "nobody": ("drain", 2, lambda _: None),
     "no percentage": ("rebalance --tolerance 200%", 2, lambda _: None),
     "fewer nodes left than copies": ("drain --replicas 2", 6, lambda _: None),
     "a silent member": ("rebalance", 4, lambda sandbox: sandbox.stop("couchdb-1")),
-    "one in somebody's maintenance mode": (
-        "rebalance",
-        4,
-        configure("couchdb-1", "couchdb/maintenance_mode", "true"),
-    ),
-    "another mover": (
-        "rebalance",
-        4,
-        configure("couchdb-0", "couchdiscover/moving", "999999 other"),
-    ),
+    "maintenance mode": ("rebalance", 4, sets("couchdb-1", "couchdb/maintenance_mode", "true")),
+    "another mover": ("rebalance", 4, sets("couchdb-0", "couchdiscover/moving", "999999 other")),
     "maps in conflict": ("rebalance", 4, conflict),
     "one look only": ("rebalance --timeout 0", 4, lambda _: None),
     "a database of one node": ("drain --replicas 3 --dry-run", 3, local_database),
@@ -542,9 +458,7 @@ def test_what_is_refused_writes_nothing(make_sandbox, name):
     words, code, happens = REFUSED[name]
     sandbox = grown(make_sandbox)
     happens(sandbox)
-    ended = run(sandbox, *words.split(), COUCHDISCOVER_TIMEOUT="6s")
-    ended.expect(code)
-    assert ended.changed == set()
+    run(sandbox, *words.split(), COUCHDISCOVER_TIMEOUT="6s").expect(code, changed=set())
 
 
 def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox):
@@ -561,16 +475,15 @@ def test_one_observation_is_not_enough_to_call_a_drain_safe(make_sandbox):
         return proceed()
 
     sandbox.intercept = slow_down
-    ended = run(sandbox, "drain", "--replicas", "3", "--timeout", "1s")
-    ended.expect(4)
+    ended = run(sandbox, "drain", "--replicas", "3", "--timeout", "1s").expect(4)
     assert "safe" not in ended.last_line
     assert observations > 1
 
 
 def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox):
-    """We write the ``decom`` flag to one node, and CouchDB replicates it to the others.
+    """A member could place new databases on the node until it has seen the ``decom`` flag.
 
-    A slow replication must not be mistaken for a write that had no effect.
+    We write the flag to one node, and must not mistake its slow replication for a failed write.
     """
     sandbox = grown(make_sandbox)
     answers = 0
@@ -586,12 +499,12 @@ def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox):
         return answer
 
     sandbox.intercept = forget
-    ended = run(sandbox, "drain", "--replicas", "3")
-    ended.expect(0)
+    ended = run(sandbox, "drain", "--replicas", "3").expect(0)
     assert answers == 40, ended.last_line
     assert ended.step_kinds.count("cordon_node") == 1
 
 
+@each_size
 def test_a_joining_node_brings_the_deletion_of_its_own_users(make_sandbox):
     """``run`` has deleted the new node's empty ``_users``, not that of the cluster."""
     sandbox, shard_map = grown(make_sandbox), {"by_range": {"00000000-ffffffff": ["x@joining"]}}
@@ -616,10 +529,9 @@ def test_a_replication_without_a_database_is_running(make_sandbox):
     sandbox = grown(make_sandbox)
     put(sandbox, "couchdb-0", "/orders/_design/v", {"views": {"a": {"map": "function(d){}"}}})
     tasks = Response(200, [{"type": "replication", "database": None, "doc_id": None}])
-    intercept(sandbox, lambda _, request: tasks if request.path == "/_active_tasks" else None)
-    ended = run(sandbox, "drain", "--pod=couchdb-0")
-    ended.expect(0)
-    assert "/_active_tasks" in [request.path for request in ended.requests]
+    answered = answer_with(sandbox, tasks, lambda request: request.path == "/_active_tasks")
+    run(sandbox, "drain", "--pod=couchdb-0").expect(0)
+    assert answered
 
 
 def test_a_split_begins_during_the_wait_for_requests(make_sandbox):
@@ -627,15 +539,10 @@ def test_a_split_begins_during_the_wait_for_requests(make_sandbox):
     sandbox = grown(make_sandbox)
     file = next(path for path in sandbox.node("couchdb-0").volume.shards if "/orders." in path)
     jobs = Response(200, {"jobs": [{"id": "1", "source": file, "job_state": "running"}]})
-    begins_at = sandbox.network.now() + 40
-
-    def split(_, request):
-        has_begun = sandbox.network.now() > begins_at
-        return jobs if has_begun and request.path == "/_reshard/jobs" else None
-
-    intercept(sandbox, split)
-    ended = run(sandbox, "drain", "--pod=couchdb-0", "--timeout=20s")
-    ended.expect(4)
+    now = sandbox.network.now
+    begins_at = now() + 40
+    answer_with(sandbox, jobs, lambda r: now() > begins_at and r.path == "/_reshard/jobs")
+    ended = run(sandbox, "drain", "--pod=couchdb-0", "--timeout=20s").expect(4)
     assert set(ended.step_kinds) == {"cordon_node", "copy_shards"}
     assert "splitting the shards of orders" in ended.last_line
 
@@ -643,16 +550,14 @@ def test_a_split_begins_during_the_wait_for_requests(make_sandbox):
 def test_the_last_edit_fails_once(make_sandbox):
     """Then the wait for requests begins again, which takes longer than the timeout."""
     sandbox = grown(make_sandbox)
-    failures = [Response(500, {"error": "timeout", "reason": "once"})]
     fails_from = sandbox.network.now() + 50
 
-    def fail(_, request):
-        is_late_edit = sandbox.network.now() > fails_from and "_dbs/_bulk_docs" in request.path
-        return failures.pop() if is_late_edit and failures else None
+    def is_late_edit(request):
+        return sandbox.network.now() > fails_from and "_dbs/_bulk_docs" in request.path
 
-    intercept(sandbox, fail)
+    failed = answer_with(sandbox, ERROR, lambda request: not failed and is_late_edit(request))
     run(sandbox, "rebalance", "--timeout=45s").expect(0)
-    assert failures == []
+    assert failed
 
 
 def test_progress_is_shown_before_all_copies_are_filled(make_sandbox, monkeypatch):
@@ -663,9 +568,8 @@ def test_progress_is_shown_before_all_copies_are_filled(make_sandbox, monkeypatc
         create_documents(sandbox, "couchdb-0", f"orders-{number}")
     sandbox.scale(5)
     form_cluster(sandbox).pause_replication("couchdb-3")
-    ended = run(sandbox, "rebalance", "--timeout=45s")
+    ended = run(sandbox, "rebalance", "--timeout=45s").expect(4)
     lines = re.findall(r"copying: (\d+) kB left(, \d+ kB/s, about \d+ min)?", ended.err)
     (first, _), *_, (last, rate) = lines
-    ended.expect(4)
     assert 0 < int(last) < int(first)
-    assert bool(rate) is True
+    assert rate

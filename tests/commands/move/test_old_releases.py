@@ -12,7 +12,7 @@ from couchdiscover.couch.shards import PLACEHOLDER_SUFFIX
 from couchdiscover_sandbox.couchdb.volume import checkpoint_id
 from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import Make, ask, intercept, put
+from tests.support.setups.nodes import ask, intercept, put
 
 pytestmark = pytest.mark.slow
 
@@ -144,8 +144,7 @@ def test_replications_get_more_copies_only_when_the_nodes_are_stable(make_sandbo
     form_cluster(sandbox)
     unstable = Response(200, {"value": 0})
     intercept(sandbox, lambda _, request: unstable if "is_stable" in request.path else None)
-    ended = run(sandbox, "rebalance", "--timeout=20s")
-    ended.expect(4, "to choose its replications")
+    run(sandbox, "rebalance", "--timeout=20s").expect(4, "to choose its replications")
     assert "couchdb-1" not in str(ask(sandbox, "couchdb-0", "/_replicator/_shards"))
 
 
@@ -155,8 +154,7 @@ def test_a_member_that_replication_does_not_reach_gets_the_shard_maps_directly(
     sandbox = grown(make_sandbox, 3, "q=4")
     monkeypatch.setattr(sandbox.node("couchdb-2").dbs, "absorb", lambda *_: set())
     monkeypatch.setattr(sandbox.network.replication, "ring", lambda _: None)
-    ended = run(sandbox, "rebalance")
-    ended.expect(0)
+    run(sandbox, "rebalance").expect(0)
     path = "/_node/_local/_dbs/orders?conflicts=true"
     first, *others = (ask(sandbox, pod, path) for pod in sandbox.pods)
     assert len(first["by_node"]) == 5
@@ -165,9 +163,7 @@ def test_a_member_that_replication_does_not_reach_gets_the_shard_maps_directly(
 
 
 @pytest.mark.parametrize("command", ["rebalance", "scale --replicas=5"])
-def test_a_move_on_an_untested_release_goes_on_and_warns_once(
-    make_sandbox: Make, command: str
-) -> None:
+def test_a_move_on_an_untested_release_goes_on_and_warns_once(make_sandbox, command):
     sandbox = form_cluster(make_sandbox(3, version="3.6.0"))
     put(sandbox, "couchdb-0", "/orders?q=4")
     sandbox.scale(4)

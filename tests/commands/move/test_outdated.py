@@ -7,21 +7,22 @@ client act at another moment at which the new copy is not in the shard map yet.
 
 import json
 import math
-import time
 
 import pytest
 
 from couchdiscover.commands.move.apply.fills import TINY_FILES_PER_BATCH
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
 from couchdiscover.couch.answers import MOVES_KEY
-from couchdiscover_sandbox.http import Request, Response, Wire
-from tests.support.running.runs import form_cluster, run, start
+from couchdiscover_sandbox.http import Request, Wire
+from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod, write
+from tests.support.setups.move_trouble import ERROR
 from tests.support.setups.nodes import ask, intercept, put
 from tests.support.setups.situations import configure
-from tests.support.waiting import wait_until
 
 OLD, NEW = "couchdb-0", "couchdb-2"
+
+pytestmark = pytest.mark.slow
 
 REVS_LIMIT = 10
 """The default of 1000 behaves in the same way, but needs a hundred times as many updates."""
@@ -32,15 +33,12 @@ replicates to the old ones, and a document can then come back as with any replic
 
 OUTAGE_SECONDS = 30
 
-ERROR = Response(500, {"error": "error", "reason": "of the test"})
-
 
 class Locks:
     """Two nodes with a small and a large database, and an empty third node that needs copies."""
 
     def __init__(self, make, *, is_tiny=True):
-        ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_batch_count": "1"}}
-        self.sandbox = sandbox = form_cluster(make(2, ini=ini))
+        self.sandbox = sandbox = form_cluster(make(2))
         configure(sandbox, sandbox.pods, "cluster/n", "2")
         for name in ("locks", "large"):
             put(sandbox, OLD, f"/{name}?q=1")
@@ -49,17 +47,10 @@ class Locks:
         if not is_tiny:  # a file with purges is filled by internal replication
             purged = ask(sandbox, OLD, "/locks/purged", "PUT", {})["rev"]
             ask(sandbox, OLD, "/locks/_purge", "POST", {"purged": [purged]})
-        if sandbox.is_real:
-            for _ in range(10):
-                ask(sandbox, OLD, "/large/_bulk_docs", "POST", {"docs": [{}] * 2000})
-        else:
-            write(sandbox, "large", range(TINY_FILE_DOCUMENTS + 10))
+        write(sandbox, "large", range(TINY_FILE_DOCUMENTS + 10))
         sandbox.scale(3)
         configure(form_cluster(sandbox), sandbox.pods, "cluster/n", "3")
-        if sandbox.is_real:
-            configure(sandbox, sandbox.pods, "mem3/sync_batch_size", "1")
-        else:
-            sandbox.network.replication.fill_rate = 1.0
+        sandbox.network.replication.fill_rate = 1.0
         self.file = paths_by_pod(sandbox, "locks")[0][1]
         self.deleted_at = math.inf
         self._filled_at = math.inf
@@ -68,7 +59,7 @@ class Locks:
         return "_rev" in self.sandbox.ask(NEW, "GET", f"{self.file}/busy")
 
     def is_settled(self):
-        """Whether the simulated copy was filled a while ago, and the client has not acted yet."""
+        """Whether the copy was filled a while ago, and the client has not acted yet."""
         now = self.sandbox.network.now()
         if self._filled_at == math.inf and self.is_filled():
             self._filled_at = now
@@ -98,37 +89,19 @@ class Locks:
 
     def assert_stays_deleted(self):
         sandbox = self.sandbox
-        time.sleep(10) if sandbox.is_real else sandbox.network.skip(60)
+        sandbox.network.skip(60)
         found = [sandbox.ask(pod, "GET", "/locks/busy?r=3") for pod in sandbox.pods]
         assert [answer.get("reason") for answer in found] == ["deleted"] * 3, found
         assert NEW in dict(paths_by_pod(sandbox, "locks"))
 
 
-def at_once(_pod, _request):
-    return True
-
-
-@pytest.mark.moves
+@pytest.mark.parametrize("outage", [0, OUTAGE_SECONDS])
 @pytest.mark.parametrize("is_tiny", [True, False])
-def test_a_document_stays_deleted_while_its_copy_waits_for_a_larger_one(newest_or_real, is_tiny):
-    locks = Locks(newest_or_real, is_tiny=is_tiny)
-    if locks.sandbox.is_real:
-        moving = start(locks.sandbox, "rebalance")
-        wait_until(locks.is_filled, pause=0.5)
-        time.sleep(SETTLED_SECONDS)
-        locks.update_often_and_delete()
-        configure(locks.sandbox, locks.sandbox.pods, "mem3/sync_batch_size", "1000")
-        moving.wait(900).expect(0)
-    else:
-        locks.rebalance(at_once)
-    locks.assert_stays_deleted()
-
-
-@pytest.mark.parametrize("is_tiny", [True, False])
-def test_a_document_stays_deleted_if_the_fill_is_repeated_after_a_failure(make_sandbox, is_tiny):
-    """The tiny copy has no fill marker yet, so only this run knows where it has come from."""
+def test_a_document_stays_deleted_while_its_copy_waits_for_another(make_sandbox, is_tiny, outage):
+    """After an outage, the fill is repeated. The tiny copy has no fill marker yet, so only this run
+    knows where it has come from."""
     locks = Locks(make_sandbox, is_tiny=is_tiny)
-    locks.rebalance(at_once, OUTAGE_SECONDS)
+    locks.rebalance(lambda *_: True, outage)
     locks.assert_stays_deleted()
 
 
@@ -257,11 +230,8 @@ def test_a_replaced_source_does_not_purge_what_only_the_target_has(make_sandbox)
     """The source's file has another UUID, and lacks the document that the target got from it."""
     locks = Locks(make_sandbox)
     sandbox = locks.sandbox
-    purges = list[Request]()
 
-    def replace_the_sources(pod, request):
-        if request.path.endswith("/_purge"):
-            purges.append(request)
+    def replace_the_sources(_pod, _request):
         if locks.is_settled():
             locks.deleted_at = sandbox.network.now()
             for source in ("couchdb-0", "couchdb-1"):
@@ -270,9 +240,9 @@ def test_a_replaced_source_does_not_purge_what_only_the_target_has(make_sandbox)
                 other = {"_id": "busy", "_rev": f"9-{'a' * 32}"}
                 body = {"docs": [other], "new_edits": False}
                 sandbox.ask(source, "POST", f"{locks.file}/_bulk_docs", body)
-        return
 
     intercept(sandbox, replace_the_sources)
-    assert "was replaced during its move" in run(sandbox, "rebalance").err
-    assert not purges
+    ended = run(sandbox, "rebalance")
+    assert "was replaced during its move" in ended.err
+    assert not [request for request in ended.requests if request.path.endswith("/_purge")]
     assert locks.is_filled()

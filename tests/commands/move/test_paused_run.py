@@ -8,7 +8,6 @@ import math
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -23,14 +22,13 @@ from couchdiscover.net.deadline import Deadline
 from couchdiscover_sandbox.http import Wire
 from tests.support.running.runs import run
 from tests.support.setups.documents import paths_by_pod
-from tests.support.setups.move_trouble import with_databases
+from tests.support.setups.move_trouble import LEASE, with_databases
 from tests.support.setups.nodes import intercept
 from tests.support.setups.scaling import with_data
 from tests.support.setups.situations import configure
 from tests.support.stubs.observations import node, observation
 
 FIRST, SECOND = "couchdb-0", "couchdb-1"
-LEASE = f"/_node/_local/_config/{LEASE_SECTION}/{LEASE_KEY}"
 
 PATIENCE = 0.3
 """The real seconds for which the second thread gets the chance to overtake the first."""
@@ -60,9 +58,8 @@ class LeaseNode:
 
 
 def confirmed_lease(lease_node, monkeypatch):
-    session: Any = SimpleNamespace(
-        runtime=SimpleNamespace(clock=lease_node), deadline=Deadline(0, lease_node)
-    )
+    runtime = SimpleNamespace(clock=lease_node)
+    session = SimpleNamespace(runtime=runtime, deadline=Deadline(0, lease_node))
     monkeypatch.setattr(Lease, "_connect", lambda *_: lease_node)
     lease = Lease(session, CancelDrain((), None))
     lease_node.may_respond.set()

@@ -34,108 +34,36 @@ FORMAT_VERSION = 1
 UNKNOWN_FORMAT_VERSION = 2
 
 
-@pytest.mark.parametrize(
-    ("new_copy", "to_restart", "seconds", "uptime", "stages"),
-    [
-        pytest.param(
-            replace(MOVING, target=f"fill1{PLACEHOLDER_SUFFIX}"),
-            names(),
-            JUST_CHANGED,
-            LONG_RUNNING,
-            "finish_move",
-            id="a placeholder",
-        ),
-        pytest.param(
-            MOVING,
-            names(0),
-            JUST_BEFORE_RESTART,
-            LONG_RUNNING,
-            "wait restart_node finish_move",
-            id="just before the restart",
-        ),
-        pytest.param(
-            MOVING,
-            names(0),
-            RESTART_DUE,
-            LONG_RUNNING,
-            "restart_node finish_move",
-            id="time for the restart",
-        ),
-        pytest.param(
-            MOVING,
-            names(0),
-            JUST_BEFORE_WAIT_ENDS,
-            JUST_STARTED,
-            "wait finish_move",
-            id="young nodes, with a restart",
-        ),
-        pytest.param(
-            MOVING,
-            names(),
-            JUST_BEFORE_WAIT_ENDS,
-            JUST_STARTED,
-            "wait finish_move",
-            id="young nodes, without a restart",
-        ),
-        pytest.param(
-            MOVING,
-            names(),
-            JUST_CHANGED,
-            LONG_RUNNING,
-            "wait finish_move",
-            id="just mapped, without a restart",
-        ),
-        pytest.param(
-            MOVING,
-            names(0),
-            WAIT_ENDS,
-            LONG_RUNNING,
-            "restart_node finish_move",
-            id="the restart is overdue",
-        ),
-        pytest.param(
-            MOVING,
-            names(0),
-            AFTER_WAIT,
-            STARTED_TOO_EARLY,
-            "restart_node finish_move",
-            id="restarted too early",
-        ),
-        pytest.param(
-            MOVING,
-            names(0),
-            AFTER_WAIT,
-            JUST_STARTED,
-            "finish_move",
-            id="restarted",
-        ),
-        pytest.param(
-            MOVING,
-            names(),
-            WAIT_ENDS,
-            LONG_RUNNING,
-            "finish_move",
-            id="waited long enough",
-        ),
-        pytest.param(
-            replace(MOVING, removes_source=False),
-            names(),
-            JUST_CHANGED,
-            LONG_RUNNING,
-            "finish_move",
-            id="the source keeps its copy",
-        ),
-    ],
-)
-def test_the_remaining_stages_follow_from_time_and_uptime(
-    new_copy, to_restart, seconds, uptime, stages
-):
+FILLING = replace(MOVING, target=f"fill1{PLACEHOLDER_SUFFIX}")
+ADDING = replace(MOVING, removes_source=False)
+
+# The new copy, the seconds, the uptime, and the stages before the move is finished.
+WITH_A_RESTART = {
+    "just before the restart": (MOVING, JUST_BEFORE_RESTART, LONG_RUNNING, "wait restart_node"),
+    "time for the restart": (MOVING, RESTART_DUE, LONG_RUNNING, "restart_node"),
+    "young nodes": (MOVING, JUST_BEFORE_WAIT_ENDS, JUST_STARTED, "wait"),
+    "the restart is overdue": (MOVING, WAIT_ENDS, LONG_RUNNING, "restart_node"),
+    "restarted too early": (MOVING, AFTER_WAIT, STARTED_TOO_EARLY, "restart_node"),
+    "restarted": (MOVING, AFTER_WAIT, JUST_STARTED, ""),
+}
+WITHOUT_A_RESTART = {
+    "a placeholder": (FILLING, JUST_CHANGED, LONG_RUNNING, ""),
+    "just mapped": (MOVING, JUST_CHANGED, LONG_RUNNING, "wait"),
+    "young nodes that need no restart": (MOVING, JUST_BEFORE_WAIT_ENDS, JUST_STARTED, "wait"),
+    "waited long enough": (MOVING, WAIT_ENDS, LONG_RUNNING, ""),
+    "the source keeps its copy": (ADDING, JUST_CHANGED, LONG_RUNNING, ""),
+}
+CASES = WITH_A_RESTART | WITHOUT_A_RESTART
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_remaining_stages_follow_from_time_and_uptime(case):
+    new_copy, seconds, uptime, stages = CASES[case]
     shard_map = replace(database("orders", 0, 1), moving={RANGE: new_copy})
     seen = observation(*cluster(0, 1, 2, maps=[shard_map], uptime=uptime))
-    left = continue_moves(seen, to_restart, seconds)
-    assert (
-        " ".join("wait" if stage.wait else stage.steps[0].key for stage in left if stage) == stages
-    )
+    left = continue_moves(seen, names(0) if case in WITH_A_RESTART else names(), seconds)
+    found = ["wait" if stage.wait else stage.steps[0].key for stage in left if stage]
+    assert found == [*stages.split(), "finish_move"]
 
 
 def test_a_shard_map_stores_a_move_with_names_and_a_version():

@@ -20,14 +20,11 @@ from couchdiscover.commands.move.placement import (
     plan_moves,
 )
 from couchdiscover.commands.move.steps import Move
-from couchdiscover.couch.shards import ShardFile, ShardMap
+from couchdiscover.couch.shards import ShardMap
 from couchdiscover.diagnose.finders import NOTABLE_BYTES
 from couchdiscover.diagnose.spread import Domains
 from couchdiscover.kube.topology import Place
 from tests.support.stubs.observations import many
-
-Maps = list[ShardMap]
-Sizes = dict[ShardFile, int]
 
 
 def placed(maps, found):
@@ -81,7 +78,7 @@ def clusters(draw):
     """Databases with up to two ranges, their sizes, and the nodes that stay and leave."""
     names = [f"n{at}" for at in range(draw(st.integers(2, 4)))]
     emptied = names[: draw(st.integers(0, len(names) - 1))]
-    maps, sizes = Maps(), Sizes()
+    maps, sizes = [], {}
     for at in range(draw(st.integers(0, 4))):
         count = draw(st.integers(1, len(names) - len(emptied)))
         ranges = "ab"[: draw(st.integers(1, 2))]
@@ -125,9 +122,7 @@ def test_copies_that_are_lacking():
     """After a scale-up from one node."""
     maps = [ShardMap(f"d{at}", {"a": ("n0",), "b": ("n0",)}) for at in range(3)]
     found = plan_moves(maps, {}, ("n0", "n1", "n2"), Rules(copies=3, tolerance=0.1))
-    assert {len(holders) for each in placed(maps, found) for holders in each.by_range.values()} == {
-        3
-    }
+    assert {len(names) for each in placed(maps, found) for names in each.by_range.values()} == {3}
     assert not any(move.removes_source for move in found)
 
 

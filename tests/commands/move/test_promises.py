@@ -5,8 +5,6 @@ continues or reports success without the lease, ignores a cancellation, or keeps
 volume.
 """
 
-import secrets
-import subprocess
 
 import pytest
 
@@ -17,23 +15,20 @@ from couchdiscover.errors import Interrupted
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.couchdb.volume import File, has_hash
 from couchdiscover_sandbox.http import Wire
-from couchdiscover_sandbox.real import RealNode
-from tests.support.running.runs import form_cluster, run, start
-from tests.support.setups.move_trouble import NO_SPACE, fill_volume
+from tests.support.running.runs import form_cluster, run
+from tests.support.running.scheduler import Scheduler
+from tests.support.setups.move_trouble import LEASE, NO_SPACE, act_once, fill_volume
 from tests.support.setups.nodes import (
     ask,
-    create_database_on,
     create_documents,
     intercept,
     put,
 )
 from tests.support.setups.orders import grown
-from tests.support.setups.scaling import with_data
-from tests.support.waiting import wait_until
+from tests.support.setups.scaling import add_late_writes, edit_member
 
 pytestmark = pytest.mark.slow
 
-LEASE = "/_node/_local/_config/couchdiscover/moving"
 CANCEL = "/_node/_local/_config/couchdiscover/cancel"
 
 
@@ -44,13 +39,8 @@ def store(sandbox, key, value):
 
 def after(sandbox, seconds, act):
     """Calls ``act`` once, at the first request after so many simulated seconds."""
-    due, acts = sandbox.network.now() + seconds, [act]
-
-    def act_if_due(_, _request):
-        if acts and sandbox.network.now() >= due:
-            acts.pop()()
-
-    intercept(sandbox, act_if_due)
+    due = sandbox.network.now() + seconds
+    act_once(sandbox, lambda _: sandbox.network.now() >= due, act)
 
 
 def is_released(sandbox):
@@ -61,26 +51,23 @@ def renewals(ended):
     return [request.time for request in ended.requests if request.path == LEASE]
 
 
-def copies_on(sandbox, pod):
-    return sandbox.nodes[pod].name in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
-
-
 # --- the lease ---
 
 
-def test_the_lease_lasts_through_waits_and_slow_observations(make_sandbox):
-    sandbox = grown(make_sandbox)
+def test_the_lease_lasts_through_slow_observations_and_is_no_secret(make_sandbox, monkeypatch):
+    sandbox, hidden = grown(make_sandbox), set[str]()
+    monkeypatch.setattr(Connection, "hide", lambda _, secret: hidden.add(secret))
 
     def slow_down(pod, request):
         if pod == "couchdb-1" and not request.is_write and "shards" not in request.path:
             sandbox.network.sleep(2.2)  # an observation takes longer than the lease lasts
 
     intercept(sandbox, slow_down)
-    ended = run(sandbox, "drain", "--pod=couchdb-2")
-    ended.expect(0)
+    ended = run(sandbox, "drain", "--pod=couchdb-2").expect(0)
     times = sorted(renewals(ended))
     assert max(map(float.__sub__, times[1:], times)) < LEASE_SECONDS / 2
     assert ended.requests[-1].path == LEASE
+    assert hidden.isdisjoint(each.request.json() for each in ended.requests if each.path == LEASE)
     assert is_released(sandbox)
 
 
@@ -90,8 +77,7 @@ def test_no_verdict_without_the_lease(make_sandbox):
     assert run(sandbox, "drain", "--replicas=3").code == 0
     store(sandbox, "moving", "999999 other")
     for words in ("drain --replicas=3", "rebalance"):
-        ended = run(sandbox, *words.split(), "--timeout=5s")
-        ended.expect(4, written=set())
+        ended = run(sandbox, *words.split(), "--timeout=5s").expect(4, written=set())
         assert "Another `rebalance` or `drain` is running" in ended.last_line
 
 
@@ -99,8 +85,7 @@ def test_no_verdict_without_the_lease(make_sandbox):
 def test_a_run_whose_lease_was_taken_ends(make_sandbox, other):
     sandbox = grown(make_sandbox)
     after(sandbox, 30, lambda: store(sandbox, "moving", other))
-    ended = run(sandbox, "drain", "--pod=couchdb-2")
-    ended.expect(3, "has taken over")
+    ended = run(sandbox, "drain", "--pod=couchdb-2").expect(3, "has taken over")
     assert "restart_node" not in ended.step_kinds
     assert ask(sandbox, "couchdb-0", LEASE) == other
 
@@ -128,16 +113,14 @@ def test_the_second_run_waits_as_long_for_old_requests(make_sandbox):
     assert run(sandbox, "rebalance").code == 3
     free_at = sandbox.network.now() + 40
     after(sandbox, 40, lambda: store(sandbox, "moving", "0 other"))
-    ended = run(sandbox, "rebalance")
-    ended.expect(0)
+    ended = run(sandbox, "rebalance").expect(0)
     edits = [request.time for request in ended.requests if "_dbs/_bulk_docs" in request.path]
     assert min(edits) >= free_at + 60
 
 
 def test_the_lease_is_taken_again_after_its_node_has_restarted(make_sandbox):
     sandbox = grown(make_sandbox)
-    ended = run(sandbox, "drain", "--pod=couchdb-0")
-    ended.expect(0)
+    ended = run(sandbox, "drain", "--pod=couchdb-0").expect(0)
     paths = [request.path for request in ended.requests]
     assert paths.count("/_node/_local/_restart") == 1
     later = paths[paths.index("/_node/_local/_restart") :]
@@ -157,10 +140,9 @@ def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox):
     run(sandbox, "rebalance").expect(143)
     assert is_released(sandbox)
     sandbox.stop("couchdb-2")
-    ended = run(sandbox, "rebalance", "--timeout=3s")
-    ended.expect(4)
-    assert bool(renewals(ended)) is True
-    assert is_released(sandbox) is True
+    ended = run(sandbox, "rebalance", "--timeout=3s").expect(4)
+    assert renewals(ended)
+    assert is_released(sandbox)
 
 
 @pytest.mark.parametrize(("pod", "code"), [("", 3), ("couchdb-2", 3), ("couchdb-3", 0)])
@@ -168,8 +150,7 @@ def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox, pod, code):
     sandbox = grown(make_sandbox)
     store(sandbox, "moving", "999999 other")
     words = ["drain", "--cancel", *([f"--pod={pod}"] if pod else [])]
-    waited = run(sandbox, *words, "--timeout=3s")
-    waited.expect(4, "A cancel stops only a drain")
+    run(sandbox, *words, "--timeout=3s").expect(4, "A cancel stops only a drain")
     request = ask(sandbox, "couchdb-0", CANCEL)
     store(sandbox, "moving", "0 other")
     store(sandbox, "cancel", "earlier")  # a request from before its start stops no drain
@@ -180,15 +161,13 @@ def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox, pod, code):
     assert is_released(sandbox)
 
 
-@pytest.mark.moves
-def test_a_cancel_during_a_drain(real_sandbox):
-    sandbox = grown(real_sandbox)
-    drain = start(sandbox, "drain", "--pod=couchdb-2")
-    wait_until(lambda: "could still run" in drain.read("err"), 300)
-    cancelled = start(sandbox, "drain", "--cancel").wait(600)
-    ended = drain.wait()
-    cancelled.expect(0)
-    assert ended.code == 3, (cancelled.last_line, ended.last_line)
+def test_a_cancel_stops_a_running_drain_and_finishes_its_moves(make_sandbox):
+    sandbox = grown(make_sandbox)
+    with Scheduler(sandbox) as scheduler:
+        drain = scheduler.start("drain", "--pod=couchdb-2")
+        scheduler.sleep(20)
+        scheduler.wait(scheduler.start("drain", "--cancel")).expect(0)
+        scheduler.wait(drain).expect(3, "--cancel")
     assert run(sandbox, "check").problems.keys() <= {"nodes_empty"}
 
 
@@ -211,41 +190,13 @@ def test_a_full_volume_stops_the_move(make_sandbox, monkeypatch, case):
         monkeypatch.setattr(observe, "TINY_FILE_DOCUMENTS", -1)
         sandbox.pause_replication("couchdb-3")
     guard = fill_volume(sandbox, "couchdb-3", lambda: len(files) > len(before))
-    ended = run(sandbox, "drain", "--pod=couchdb-2")
-    ended.expect(3)
+    ended = run(sandbox, "drain", "--pod=couchdb-2").expect(3)
     assert guard.harmful == [], ended.last_line
     assert "The volume of couchdb-3 is full: CouchDB reports `enospc`." in ended.last_line
     assert ({*files} == before) == (case != "_global_changes")
     assert ("delete_unused_copies" in ended.step_kinds) == (case != "_global_changes")
     assert "255.255.255.255" not in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
     assert is_released(sandbox)
-
-
-@pytest.mark.moves
-def test_a_full_volume_of_a_real_node(real_sandbox):
-    """Its pod does not edit the shard maps, so it cannot store their last change at first."""
-    sandbox = real_sandbox(4, running=False)
-    node = sandbox.nodes["couchdb-3"]
-    assert isinstance(node, RealNode)
-    data = str(node.data)
-    mount = ["mount", "-t", "tmpfs", "-o", "size=6m", "tmpfs", data]
-    if subprocess.run(mount, check=False, capture_output=True).returncode:
-        pytest.skip("needs the right to mount a small file system")
-    try:
-        for pod in sandbox.pods:
-            sandbox.start(pod)
-        names = {sandbox.nodes[pod].name for pod in sandbox.pods[:3]}
-        large = create_database_on(form_cluster(sandbox), names)
-        for _ in range(10):
-            docs = [{"text": secrets.token_hex(5000)} for _ in range(200)]
-            ask(sandbox, "couchdb-0", f"/{large}/_bulk_docs", "POST", {"docs": docs})
-        ended = start(sandbox, "drain", "--pod=couchdb-2").wait(600)
-        ended.expect(3, "couchdb-3 is full")
-        assert f"/{large}." not in str(ask(sandbox, "couchdb-3", "/_node/_local/_all_dbs"))
-        assert run(sandbox, "check", "--wait", "--write-test").code == 0
-        assert "255.255.255.255" not in str(ask(sandbox, "couchdb-3", f"/{large}/_shards"))
-    finally:
-        subprocess.run(["umount", "--lazy", data], check=False)
 
 
 def test_named_copies_stay_on_a_full_volume(make_sandbox):
@@ -259,8 +210,7 @@ def test_named_copies_stay_on_a_full_volume(make_sandbox):
         return Wire(reset=True) if b'"moves"' in request.body else answer
 
     sandbox.intercept = fail_once_named
-    ended = run(sandbox, "drain", "--pod=couchdb-2")
-    ended.expect(3, "is full")
+    ended = run(sandbox, "drain", "--pod=couchdb-2").expect(3, "is full")
     assert files
     assert "DELETE" not in [request.method for request in ended.requests]
 
@@ -272,16 +222,13 @@ def test_only_a_drain_of_a_pod_empties_it(make_sandbox):
     sandbox = grown(make_sandbox)
     sandbox.scale(5)
     form_cluster(sandbox)
-    path = f"/_node/_local/_nodes/{sandbox.nodes['couchdb-0'].name}"
-    put(sandbox, "couchdb-0", path, {**ask(sandbox, "couchdb-0", path), "decom": True})
-    sandbox.network.skip(60)
+    edit_member(sandbox, "couchdb-0", decom=True)
     for words, said in (
         ("drain --replicas=5", "Nothing to drain"),
         ("rebalance", "These pods are being drained: couchdb-0."),
         ("drain --pod=couchdb-4", "It is safe to scale StatefulSet couchdb to 4."),
     ):
-        ended = run(sandbox, *words.split())
-        ended.expect(0, said)
+        ended = run(sandbox, *words.split()).expect(0, said)
         assert not [
             step for step in ended.steps if step.endswith("couchdb-0") and "finish" not in step
         ]
@@ -295,11 +242,9 @@ def test_only_a_drain_finishes_a_drain(make_sandbox):
     after(sandbox, 30, lambda: store(sandbox, "cancel", "now"))
     assert run(sandbox, "drain", "--pod=couchdb-2").code == 3
     for words in ("rebalance", "drain --replicas=4"):  # neither empties a pod
-        ended = run(sandbox, *words.split())
-        ended.expect(3, changed=set())
+        ended = run(sandbox, *words.split()).expect(3, changed=set())
         assert "`couchdiscover drain --pod couchdb-2`" in ended.last_line
-    ended = run(sandbox, "drain", "--cancel")
-    ended.expect(0, step_kinds=["uncordon_node", "finish_move"])
+    run(sandbox, "drain", "--cancel").expect(0, step_kinds=["uncordon_node", "finish_move"])
 
 
 def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox):
@@ -314,47 +259,27 @@ def test_moving_copies_that_are_behind_do_not_block_their_move(make_sandbox):
         name = next(name for name in names if has_hash(path.split("/")[1], name))
         for number in {0, 1, 2, 3} - {behind}:
             files[number][path].put(Document.of(name, f"1-{'a' * 32}", {}))
-    ended = run(sandbox, "drain", "--cancel", "--timeout=20s")
-    ended.expect(0)
+    run(sandbox, "drain", "--cancel", "--timeout=20s").expect(0)
     assert run(sandbox, "check").code == 0
 
 
 def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox):
     sandbox = grown(make_sandbox)
     for words in ("--pod=couchdb-2", "--cancel", "--pod=couchdb-1", "--cancel", "--pod=couchdb-2"):
-        ended = run(sandbox, "drain", words)
-        ended.expect(0)
+        ended = run(sandbox, "drain", words).expect(0)
         assert ("restart_node" in ended.step_kinds) == (words != "--cancel")
 
 
 def test_a_drain_says_what_a_scale_down_would_remove(make_sandbox):
     sandbox = grown(make_sandbox)
-    ended = run(sandbox, "drain", "--pod=couchdb-1")
-    ended.expect(0)
-    assert copies_on(sandbox, "couchdb-1") is False
-    assert "Do not scale down: that removes couchdb-3." in ended.last_line
+    run(sandbox, "drain", "--pod=couchdb-1").expect(0, "Do not scale down: that removes couchdb-3.")
+    assert "couchdb-1" not in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
 
 
 def test_a_dry_run_only_lists_late_writes(make_sandbox):
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--pod=couchdb-0").code == 0
-    planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run")
-    planned.expect(0, "without --dry-run")
-    files = sandbox.node("couchdb-0").volume.shards
-    path = next(path for path in files if "/orders." in path)
-    names = (f"late{number}" for number in range(50))
-    name = next(name for name in names if has_hash(path.split("/")[1], name))
-    files[path].put(Document.of(name, f"1-{'a' * 32}", {}))
-    planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run")
-    planned.expect(3)
+    run(sandbox, "drain", "--pod=couchdb-0", "--dry-run").expect(0, "without --dry-run")
+    add_late_writes(sandbox, "couchdb-0", 1)
+    planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run").expect(3, written=set())
     assert set(planned.step_kinds) == {"copy_late_writes"}
-    assert planned.written == set()
-
-
-def test_renewals_of_the_lease_are_not_kept_as_secrets(make_sandbox, monkeypatch):
-    sandbox, hidden = with_data(make_sandbox, 4), set[str]()
-    monkeypatch.setattr(Connection, "hide", lambda _, secret: hidden.add(secret))
-    ended = run(sandbox, "drain", "--replicas=3")
-    leases = {r.request.json() for r in ended.requests if r.path.endswith("/couchdiscover/moving")}
-    assert len(leases) > 10
-    assert hidden.isdisjoint(leases)

@@ -18,12 +18,12 @@ from couchdiscover_sandbox.http import Request, Response
 from tests.support.checks.guard import run_and_kill
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod, write
+from tests.support.setups.move_trouble import ERROR, act_once, answer_with
 from tests.support.setups.nodes import ask, intercept, put
 from tests.support.setups.situations import configure
 
 FIRST, SECOND, NEW = (f"couchdb-{ordinal}" for ordinal in range(3))
 LIMIT = 10
-ERROR = Response(500, {"error": "error", "reason": "of the test"})
 
 
 def purge(sandbox, name):
@@ -80,14 +80,6 @@ def with_different_memories(make, forgetful):
     replicate(sandbox)
     files_of(sandbox)[forgetful].compact()
     return sandbox
-
-
-def stop_when_filled(sandbox):
-    """Leaves a filled, unmapped file with its fill marker, and returns its UUID."""
-    intercept(sandbox, lambda pod, request: ERROR if is_copying_values(pod, request) else None)
-    run(sandbox, "rebalance", "--timeout=30s").expect(4)
-    sandbox.intercept = None
-    return files_of(sandbox)[NEW].uuid
 
 
 def is_copying_values(pod, request):
@@ -164,8 +156,7 @@ def test_an_index_that_holds_the_purges_back_is_named(make_sandbox):
 
 def test_a_compaction_that_fails_silently_ends_the_move(make_sandbox):
     sandbox = before_a_third_copy(make_sandbox)
-    accepted = Response(202, {"ok": True})
-    intercept(sandbox, lambda _, request: accepted if request.path.endswith("/_compact") else None)
+    answer_with(sandbox, Response(202, {"ok": True}), lambda r: r.path.endswith("/_compact"))
     run(sandbox, "rebalance").expect(3, "Enlarge the volume")
     assert NEW not in files_of(sandbox)
 
@@ -178,32 +169,25 @@ def test_purges_that_survive_the_compaction_are_noticed(make_sandbox):
 
 
 def test_a_purge_among_the_blank_ones_makes_the_range_forget_again(make_sandbox):
-    sandbox, names = before_a_third_copy(make_sandbox), ["d5"]
-
-    def purge_first(_pod, request):
-        if names and request.path == "/orders/_purge":
-            purge(sandbox, names.pop())
-
-    intercept(sandbox, purge_first)
+    sandbox = before_a_third_copy(make_sandbox)
+    act_once(sandbox, lambda r: r.path == "/orders/_purge", lambda: purge(sandbox, "d5"))
     assert run(sandbox, "rebalance").expect(0).err.count("Compacting the copies") == 2
     assert not real_purges(sandbox)
 
 
-@pytest.mark.parametrize(
-    ("before", "meanwhile", "is_reused"),
-    [(1, 0, True), (1, 1, False)],
-)
-def test_the_next_run_reuses_a_file_unless_it_has_missed_a_purge(
-    make_sandbox, before, meanwhile, is_reused
-):
-    sandbox = before_a_third_copy(make_sandbox, before)
-    unfinished = stop_when_filled(sandbox)
-    for number in range(meanwhile):
-        purge(sandbox, f"d{10 + number}")
-    ended = run(sandbox, "rebalance").expect(0)
-    assert (files_of(sandbox)[NEW].uuid == unfinished) is is_reused
-    assert ("Compacting" in ended.err) is not is_reused
-    assert_all_copies_have(sandbox, 30 - before - meanwhile)
+@pytest.mark.parametrize("has_missed_a_purge", [False, True])
+def test_the_next_run_reuses_a_file_unless_it_has_missed_a_purge(make_sandbox, has_missed_a_purge):
+    """The first run leaves a filled, unmapped file with its fill marker."""
+    sandbox = before_a_third_copy(make_sandbox)
+    intercept(sandbox, lambda pod, request: ERROR if is_copying_values(pod, request) else None)
+    run(sandbox, "rebalance", "--timeout=30s").expect(4)
+    sandbox.intercept = None
+    unfinished = files_of(sandbox)[NEW].uuid
+    if has_missed_a_purge:
+        purge(sandbox, "d10")
+    assert ("Compacting" in run(sandbox, "rebalance").expect(0).err) is has_missed_a_purge
+    assert (files_of(sandbox)[NEW].uuid != unfinished) is has_missed_a_purge
+    assert_all_copies_have(sandbox, 28 if has_missed_a_purge else 29)
 
 
 @pytest.mark.parametrize(
@@ -232,23 +216,21 @@ def test_a_purge_makes_a_fill_begin_again(make_sandbox, before, burst, keep_comi
 
 def test_a_document_that_a_purge_has_overtaken_in_the_fill_reaches_the_new_copy(make_sandbox):
     """The new copy gets the document that was created again first, and its purge afterwards."""
-    sandbox, done = before_a_third_copy(make_sandbox), list[Request]()
+    sandbox = before_a_third_copy(make_sandbox)
 
-    def overtake(_pod, request):
-        if not done and lists_new_copy(request):
-            done.append(request)
-            purge(sandbox, "d5")
-            write(sandbox, "orders", [5])
-            files, path = files_of(sandbox), paths_by_pod(sandbox, "orders")[0][1]
-            late = files[FIRST].purges[-1]
-            files[NEW].purge(late.doc_id, late.revisions, late.uuid)
-            for pod in (FIRST, SECOND):  # all checkpoints are past the document
-                infos = (convert(ask(sandbox, each, path), FileInfo) for each in (pod, NEW))
-                name = checkpoint_name(*infos).removeprefix("_local/")
-                for file in (files[pod], files[NEW]):
-                    file.put_local(name, {"seq": files[pod].update_seq, "history": {}})
+    def overtake():
+        purge(sandbox, "d5")
+        write(sandbox, "orders", [5])
+        files, path = files_of(sandbox), paths_by_pod(sandbox, "orders")[0][1]
+        late = files[FIRST].purges[-1]
+        files[NEW].purge(late.doc_id, late.revisions, late.uuid)
+        for pod in (FIRST, SECOND):  # all checkpoints are past the document
+            infos = (convert(ask(sandbox, each, path), FileInfo) for each in (pod, NEW))
+            name = checkpoint_name(*infos).removeprefix("_local/")
+            for file in (files[pod], files[NEW]):
+                file.put_local(name, {"seq": files[pod].update_seq, "history": {}})
 
-    intercept(sandbox, overtake)
+    act_once(sandbox, lists_new_copy, overtake)
     assert "Documents were purged" in run(sandbox, "rebalance").expect(0).err
     assert "d5" in files_of(sandbox)[NEW].live
 

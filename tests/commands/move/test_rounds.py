@@ -17,8 +17,8 @@ from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.http import Response
 from tests.support.checks.advice import advised, assert_readable, stored_documents, succeed
 from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.move_trouble import ERROR, VIEW, answer_with
 from tests.support.setups.nodes import (
-    Make,
     ask,
     create_database_on,
     create_large_database,
@@ -28,7 +28,8 @@ from tests.support.setups.nodes import (
 from tests.support.setups.places import layout
 from tests.support.setups.situations import configure, make_cluster, pass_time
 
-VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
+pytestmark = pytest.mark.slow
+
 FINISHED = "Finished the moves"
 
 
@@ -46,23 +47,19 @@ def index_waits(ended):
     return sum("to build indexes" in part for part in rounds)
 
 
-@pytest.mark.slow
 def test_up_and_down_take_one_round_each(make_sandbox):
     sandbox = with_views(form_cluster(make_sandbox(3)), 10)
     for replicas in (5, 3):
-        ended = run(sandbox, "scale", f"--replicas={replicas}")
-        ended.expect(0)
+        ended = run(sandbox, "scale", f"--replicas={replicas}").expect(0)
         assert ended.err.count(FINISHED) == 1
         assert index_waits(ended) == 1
         assert run(sandbox, "rebalance").steps == []
         assert "dead nodes" not in ended.err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [4, 5, 6, 7])
 def test_a_first_installation_moves_nothing(make_sandbox, nodes):
-    ended = run(make_sandbox(nodes), "scale", "--phase=after", "--ensure-db=a,b")
-    ended.expect(0)
+    ended = run(make_sandbox(nodes), "scale", "--phase=after", "--ensure-db=a,b").expect(0)
     assert "copy_shards" not in ended.step_kinds
 
 
@@ -75,12 +72,10 @@ def on_both_leaving_pods(make):
     return sandbox, database
 
 
-@pytest.mark.slow
 def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox):
     sandbox, _ = on_both_leaving_pods(make_sandbox)
     documents = stored_documents(sandbox)
-    ended = run(sandbox, "scale", "--replicas=3")
-    ended.expect(0)
+    ended = run(sandbox, "scale", "--replicas=3").expect(0)
     assert ended.err.count(FINISHED) == 2
     assert index_waits(ended) == 1
     assert_readable(sandbox, documents)
@@ -96,17 +91,14 @@ def test_two_rounds_share_one_wait_and_name_their_phases(make_sandbox):
     assert not re.search(r"\d of \d+ databases", ended.err)
 
 
-@pytest.mark.slow
 def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox):
     sandbox, database = on_both_leaving_pods(make_sandbox)
     path = f"/{database}/_design/late"
     call_after_requests(sandbox, "/_restart", lambda: put(sandbox, "couchdb-0", path, VIEW), 0)
-    ended = run(sandbox, "scale", "--replicas=3")
-    ended.expect(0)
+    ended = run(sandbox, "scale", "--replicas=3").expect(0)
     assert index_waits(ended) == 2
 
 
-@pytest.mark.slow
 def test_a_purge_between_the_rounds_stays(make_sandbox):
     sandbox, database = on_both_leaving_pods(make_sandbox)
     purge = {"secret": [ask(sandbox, "couchdb-0", f"/{database}/secret", "PUT", {})["rev"]]}
@@ -120,14 +112,11 @@ def test_a_purge_between_the_rounds_stays(make_sandbox):
     assert (database, "secret") not in stored_documents(sandbox)
 
 
-@pytest.mark.slow
 def test_views_that_answer_need_no_wait(make_sandbox):
-    """``test_scaling_real.py`` shows that real nodes answer if the file has the design document."""
+    """``scale/test_real.py`` shows that real nodes answer if the file has the design document."""
     sandbox = with_views(form_cluster(make_sandbox(3)), 4, "?q=1")
-    built = Response(200, {"rows": []})
-    intercept(sandbox, lambda _, request: built if "/_view/" in request.path else None)
-    ended = run(sandbox, "scale", "--replicas=4")
-    ended.expect(0)
+    answer_with(sandbox, Response(200, {"rows": []}), lambda request: "/_view/" in request.path)
+    ended = run(sandbox, "scale", "--replicas=4").expect(0)
     assert "copy_shards" in ended.step_kinds
     assert index_waits(ended) == 0
 
@@ -135,7 +124,6 @@ def test_views_that_answer_need_no_wait(make_sandbox):
 # --- the result ---
 
 
-@pytest.mark.slow
 def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox):
     sandbox = make_cluster(make_sandbox)
     span = r"from [\d.]+ .B on couchdb-\d to [\d.]+ .B on couchdb-\d\."
@@ -147,7 +135,6 @@ def test_the_last_line_names_the_smallest_and_the_largest_pod(make_sandbox):
         assert re.search(f"is uneven, {span} The ranges of main are too large to balance", line)
 
 
-@pytest.mark.slow
 def test_replications_without_a_document_are_named(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     nodes = [node.name for node in sandbox.nodes.values()]
@@ -156,23 +143,15 @@ def test_replications_without_a_document_are_named(make_sandbox):
         {"id": "2b", "node": nodes[3], "database": "_replicator"},
         {"id": "3c", "node": nodes[0], "database": None},
     ]
-    listing = Response(200, {"jobs": jobs})
-    intercept(sandbox, lambda _, request: listing if request.path == "/_scheduler/jobs" else None)
-    for command in (
-        "drain --replicas=3 --dry-run",
-        "scale --replicas=3 --dry-run",
-        "scale --replicas=3",
-    ):
-        (warning,) = run(sandbox, *command.split()).json["warnings"]
+    answer_with(sandbox, Response(200, {"jobs": jobs}), lambda r: r.path == "/_scheduler/jobs")
+    for command in ("drain --dry-run", "scale --dry-run", "scale"):
+        (warning,) = run(sandbox, *command.split(), "--replicas=3").json["warnings"]
         assert "end with their pods: 1a+continuous on couchdb-3." in warning
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["drain", "scale"])
 @pytest.mark.parametrize("is_broken", [False, True])
-def test_our_own_restart_is_no_broken_replicator(
-    make_sandbox: Make, command: str, is_broken: bool
-) -> None:
+def test_our_own_restart_is_no_broken_replicator(make_sandbox, command, is_broken):
     """CouchDB cannot list its replications while a node boots."""
     sandbox, paths = make_cluster(make_sandbox, 4), set[str]()
 
@@ -191,7 +170,6 @@ def test_our_own_restart_is_no_broken_replicator(
 # --- fewer nodes than copies ---
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(3, 2), (3, 1), (4, 1)])
 def test_surplus_copies_are_dropped(make_sandbox, old, new):
     sandbox, command = make_cluster(make_sandbox, old), f"scale --replicas={new}"
@@ -208,7 +186,6 @@ def test_surplus_copies_are_dropped(make_sandbox, old, new):
     assert_readable(sandbox, documents)
 
 
-@pytest.mark.slow
 def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox):
     """While the drain waits, one copy gets a document and a local one. Nothing replicates them."""
     sandbox = make_cluster(make_sandbox)
@@ -228,7 +205,6 @@ def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox):
         assert ask(sandbox, pod, local)["seq"] == 7
 
 
-@pytest.mark.slow
 def test_no_copy_is_dropped_while_permissions_differ(make_sandbox):
     sandbox, security = make_cluster(make_sandbox), {"members": {"names": ["ann"]}}
     configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -244,12 +220,10 @@ def test_no_copy_is_dropped_while_permissions_differ(make_sandbox):
     assert ask(sandbox, "couchdb-1", "/orders/_security") == security
 
 
-@pytest.mark.slow
 def test_a_cancelled_drain_drops_no_copy(make_sandbox):
     sandbox = make_cluster(make_sandbox)
     configure(sandbox, sandbox.pods, "cluster/n", "2")
-    refusal = Response(500, {"error": "error", "reason": "of the test"})
-    intercept(sandbox, lambda _, request: refusal if request.path.endswith("/_restart") else None)
+    answer_with(sandbox, ERROR, lambda request: request.path.endswith("/_restart"))
     assert "drop_copy" in run(sandbox, "drain", "--replicas=2", "--timeout=20s").step_kinds
     sandbox.intercept = None
     succeed(sandbox, "drain --cancel")

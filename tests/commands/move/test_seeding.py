@@ -3,7 +3,6 @@
 Simulated nodes have no files, so no seed succeeds here (``scale/test_real_histories.py``).
 """
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -59,18 +58,6 @@ def test_obstacles(versions, design, obstacle):
     found = seeding.obstacle(observation(*nodes), Transfer.of(ORDERS, name(0), name(1)), [design])
     assert obstacle in found
     assert bool(found) is bool(obstacle)
-
-
-def test_run_imports_neither_exec_nor_the_file_format():
-    code = "import sys, couchdiscover.cli.main, couchdiscover.commands.run.command"
-    words = [sys.executable, "-c", f"{code}; print(*sys.modules)"]
-    modules = set(subprocess.check_output(words, text=True).split())
-    assert "couchdiscover.kube.client" in modules
-    assert not modules & {
-        "couchdiscover.kube.shell",
-        "couchdiscover.couch.file_format",
-        "websocket",
-    }
 
 
 @pytest.fixture

@@ -5,23 +5,24 @@ one fails, the move must take the ordinary way, unless the failure means that it
 """
 
 import re
-from collections.abc import Callable
 
 import pytest
 
 from couchdiscover.commands.move.apply import pushes
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.move_trouble import fill_volume, with_databases
+from tests.support.setups.move_trouble import (
+    ERROR,
+    LEASE,
+    VIEW,
+    answer_with,
+    fill_volume,
+    with_databases,
+)
 from tests.support.setups.nodes import create_database_on, has_equal_copies, intercept, put
 
-BROKEN = Response(500, {"error": "error", "reason": "of the test"})
 EXPIRED = Response(401, {"error": "unauthorized", "reason": "You are not a server admin."})
-VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
 DATABASES = "accounts", "orders"
-LEASE = "/_node/_local/_config/couchdiscover/moving"
-
-Matches = Callable[[Request], bool]
 
 
 def with_new_node(make_sandbox):
@@ -45,20 +46,6 @@ def reads_designs(request):
     return request.path.endswith("/_all_docs") and request.query.get("endkey") == '"_design0"'
 
 
-def fail(sandbox, matches, answer):
-    """Gives this answer to all matching requests, and collects them in the returned list."""
-    failed = list[Request]()
-
-    def respond(_, request, proceed):
-        if not matches(request):
-            return proceed()
-        failed.append(request)
-        return answer
-
-    sandbox.intercept = respond
-    return failed
-
-
 def pushed(ended):
     return [name for name in DATABASES if f"POST /{name}/_sync_shards" in ended.err]
 
@@ -70,10 +57,10 @@ def assert_first_try_succeeded(ended):
 
 TINY_FAILURES = {
     "the read times out": (reads_orders, Wire((60.0,))),
-    "the read fails": (reads_orders, BROKEN),
-    "the file is not created": (creates_orders, BROKEN),
+    "the read fails": (reads_orders, ERROR),
+    "the file is not created": (creates_orders, ERROR),
     "the write times out": (writes_orders, Wire((60.0,))),
-    "the write fails": (writes_orders, BROKEN),
+    "the write fails": (writes_orders, ERROR),
     "the write's session expires": (writes_orders, EXPIRED),
 }
 
@@ -81,7 +68,7 @@ TINY_FAILURES = {
 @pytest.mark.parametrize(("matches", "answer"), TINY_FAILURES.values(), ids=TINY_FAILURES)
 def test_a_tiny_file_that_we_fail_to_copy_is_left_to_couchdb(make_sandbox, matches, answer):
     sandbox = with_new_node(make_sandbox)
-    failed = fail(sandbox, matches, answer)
+    failed = answer_with(sandbox, answer, matches)
     ended = run(sandbox, "rebalance")
     assert_first_try_succeeded(ended)
     assert len(failed) == 1
@@ -99,7 +86,8 @@ def test_a_tiny_file_is_not_pushed_to_a_full_volume(make_sandbox):
 
 def test_a_push_does_not_bypass_the_disk_monitor(make_sandbox):
     sandbox = with_new_node(make_sandbox)
-    fail(sandbox, writes_orders, Response(507, {"error": "insufficient_storage", "reason": "full"}))
+    refusal = Response(507, {"error": "insufficient_storage", "reason": "full"})
+    answer_with(sandbox, refusal, writes_orders)
     ended = run(sandbox, "rebalance", "--timeout=5s").expect(4, "insufficient_storage")
     assert pushed(ended) == []
 
@@ -114,7 +102,7 @@ def test_a_tiny_file_is_not_copied_in_any_way_without_the_lease(make_sandbox, ot
             sandbox.network.sleep(3.0)  # so that a renewal is due
             if other_run:
                 put(sandbox, "couchdb-0", LEASE, "99999 other")
-        return BROKEN if reads and not other_run and request.path == LEASE else None
+        return ERROR if reads and not other_run and request.path == LEASE else None
 
     intercept(sandbox, lose_lease)
     ended = run(sandbox, "rebalance", "--timeout=10s").expect(3 if other_run else 4)
@@ -125,14 +113,14 @@ def test_a_tiny_file_is_not_copied_in_any_way_without_the_lease(make_sandbox, ot
 def test_a_move_does_without_early_checkpoints(make_sandbox, monkeypatch):
     monkeypatch.setattr(pushes, "REVISIONS_PAGE", 0)  # every range is large
     sandbox = with_new_node(make_sandbox)
-    failed = fail(sandbox, lambda request: request.path.endswith("/_sync_shards"), BROKEN)
+    failed = answer_with(sandbox, ERROR, lambda request: request.path.endswith("/_sync_shards"))
     assert_first_try_succeeded(run(sandbox, "rebalance"))
     assert failed
 
 
 def fail_designs_after_fill(sandbox, times):
     """Fails the first listings of design documents that follow the write of a tiny file."""
-    writes, failures = list[Request](), [BROKEN] * times
+    writes, failures = list[Request](), [ERROR] * times
 
     def respond(_, request):
         if "shards" in request.path and request.path.endswith("/_bulk_docs"):
@@ -159,6 +147,5 @@ def test_a_fill_is_repeated_if_the_design_documents_are_unknown(make_sandbox):
     database = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in sandbox.pods[3:]})
     put(sandbox, "couchdb-0", f"/{database}/_design/app", VIEW)
     fail_designs_after_fill(sandbox, times=1)
-    ended = run(sandbox, "drain", "--replicas=3")
-    ended.expect(0)
+    ended = run(sandbox, "drain", "--replicas=3").expect(0)
     assert re.search("Failed to copy .* of the test", ended.err)

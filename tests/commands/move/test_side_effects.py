@@ -1,22 +1,23 @@
-"""What a move must preserve besides documents: local documents, ``couch_peruser``, and Ready pods.
+"""What a move must preserve besides documents: local documents and ``couch_peruser``.
 
-Comparing the documents would not reveal that a local document is outdated, that ``couch_peruser``
-has stopped, or that an interrupted drain has left a pod out of the Service.
+Comparing the documents would not reveal that a local document is outdated, or that
+``couch_peruser`` has stopped.
 """
 
 import pytest
 
-from couchdiscover_sandbox.http import Request, Wire
+from couchdiscover_sandbox.http import Request
 from tests.support.running.runs import call_after_requests, form_cluster, run
-from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.move_trouble import (
+    interrupt_when_named,
+    kill_when,
+)
 from tests.support.setups.nodes import (
-    Make,
     ask,
     create_database_on,
     intercept,
     put,
     remove_member,
-    stop_pods,
 )
 from tests.support.setups.orders import FIRST, NEW, POD, SECOND, local_values, with_local_documents
 from tests.support.setups.situations import configure
@@ -26,18 +27,9 @@ pytestmark = pytest.mark.slow
 PERUSER = "/_node/_local/_config/couch_peruser/enable"
 
 
-def stop_at(sandbox, path, *words):
-    """Runs a command whose requests all fail from the first write to this path on."""
-    is_stopped = False
-
-    def answer(_pod, request):
-        nonlocal is_stopped
-        is_stopped |= request.method == "PUT" and request.path == path
-        return Wire(reset=True) if is_stopped else None
-
-    intercept(sandbox, answer)
-    assert run(sandbox, *words, "--timeout=10s").code in (4, 6)
-    sandbox.intercept = None
+def kill_before_peruser_is_set(sandbox, *words):
+    ended = kill_when(sandbox, lambda r: r.is_write and r.path == PERUSER, *words, timeout="10s")
+    assert ended.code in (4, 6)
 
 
 def with_users(make, nodes):
@@ -57,7 +49,7 @@ def test_an_added_copy_gets_the_newest_local_documents(make_sandbox, is_killed):
     sandbox.start(FIRST)
     form_cluster(sandbox)
     if is_killed:
-        stop_at(sandbox, PERUSER, "scale", "--replicas=3")
+        kill_before_peruser_is_set(sandbox, "scale", "--replicas=3")
     run(sandbox, "scale", "--replicas=3").expect(0)
     assert local_values(sandbox, POD) == {"cursor": 2, "device": 1, "lock": 2}
 
@@ -79,9 +71,7 @@ def with_a_lost_source(make):
     sandbox = form_cluster(make(4))
     name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in (FIRST, SECOND, NEW)})
     put(sandbox, FIRST, f"/{name}/_local/cursor", {"at": 1})
-    dies_when_copies_are_named(sandbox)
-    run(sandbox, "drain", "--replicas=3", "--timeout=3s").expect(4)
-    sandbox.intercept = None
+    interrupt_when_named(sandbox, "drain", "--replicas=3", timeout="3s")
     suffix = bytes(ask(sandbox, FIRST, f"/_node/_local/_dbs/{name}")["shard_suffix"]).decode()
     gone = sandbox.nodes[NEW].name
     sandbox.scale(3)
@@ -104,9 +94,7 @@ def test_a_copy_whose_source_is_gone_gets_the_local_documents_of_all_others(make
     assert found == wanted
 
 
-def test_a_copy_whose_source_is_gone_gets_a_value_that_one_other_copy_was_still_changing(
-    make_sandbox,
-):
+def test_a_copy_whose_source_is_gone_gets_a_value_that_was_still_changing(make_sandbox):
     sandbox, file = with_a_lost_source(make_sandbox)
     cursor, readings = f"{file}/_local/cursor", list[Request]()
     for pod in (FIRST, SECOND):
@@ -124,9 +112,9 @@ def test_a_copy_whose_source_is_gone_gets_a_value_that_one_other_copy_was_still_
 
 
 @pytest.mark.parametrize("command", ["rebalance", "run"])
-def test_the_next_run_restarts_peruser_after_a_kill(make_sandbox: Make, command: str) -> None:
+def test_the_next_run_restarts_peruser_after_a_kill(make_sandbox, command):
     sandbox = with_users(make_sandbox, 2)
-    stop_at(sandbox, PERUSER, "scale", "--replicas=3")
+    kill_before_peruser_is_set(sandbox, "scale", "--replicas=3")
     run(sandbox, "check").expect(3, "couch_peruser")
     requests = run(sandbox, command).expect(0).requests
     assert {request.pod for request in requests if request.path == PERUSER} == {FIRST, SECOND}
@@ -143,32 +131,6 @@ def test_a_validation_that_changes_during_the_fill(make_sandbox, function):
     assert ("`validate_doc_update`: orders." in str(warnings)) is (function == "new")
 
 
-def kill_drain_at_nolb(make):
-    sandbox = with_local_documents(make, 4)
-    sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
-    intercept(sandbox, lambda *_: Wire(reset=True) if sandbox.node(NEW).maintenance else None)
-    run(sandbox, "drain", "--replicas=3", "--timeout=45s").expect(4)
-    sandbox.intercept = None
-    assert sandbox.node(NEW).maintenance == "nolb"
-    return sandbox
-
-
-@pytest.mark.parametrize("down", [FIRST, SECOND])
-def test_a_cancel_returns_the_pod_while_another_is_down(make_sandbox, down):
-    """One failed Kubernetes node can take both the Job and a pod with it."""
-    sandbox = kill_drain_at_nolb(make_sandbox)
-    stop_pods(sandbox, down)
-    run(sandbox, "drain", "--cancel", "--timeout=30s")
-    assert sandbox.ask(NEW, "GET", "/_up")["status"] == "ok"
-
-
-def test_each_command_names_a_pod_that_a_drain_has_left_out(make_sandbox):
-    sandbox = kill_drain_at_nolb(make_sandbox)
-    for command in ("run", "plan", "adopt", "check", "check --wait", "check --for serving"):
-        assert f"before their restart: {NEW}." in run(sandbox, *command.split()).out, command
-    assert f"before their restart: {NEW}." in run(sandbox, pod=FIRST).out
-
-
 def test_a_refill_enables_peruser_again(make_sandbox):
     sandbox = with_users(make_sandbox, 3)
     sandbox.lose_volume(POD)
@@ -183,6 +145,6 @@ def test_a_repeated_adoption_starts_the_replications(make_sandbox):
     sandbox.rename(namespace="restored")
     sandbox.network.skip(60)
     configure(sandbox, sandbox.pods, "couch_peruser/enable", "true")
-    stop_at(sandbox, PERUSER, "adopt", "--replications=start")
+    kill_before_peruser_is_set(sandbox, "adopt", "--replications=start")
     steps = run(sandbox, "adopt", "--replications=start").expect(0).step_kinds
     assert {"enable_peruser", "start_replications"} <= {*steps}

@@ -26,8 +26,7 @@ def test_scaling_keeps_each_range_everywhere(make_sandbox, field):
     sandbox = make_cluster(make_sandbox)
     place(sandbox, "abcab", field)
     for replicas in (5, 3):
-        ended = run(sandbox, "scale", f"--replicas={replicas}")
-        ended.expect(0)
+        ended = run(sandbox, "scale", f"--replicas={replicas}").expect(0)
         assert "copy_shards" in ended.step_kinds, ended.last_line
         assert (places_of(sandbox, "abcab"), ended.json["warnings"]) == ({"abc"}, [])
     assert_readable(sandbox, FIRST)
@@ -38,9 +37,7 @@ def test_zones_are_named_as_the_reason_for_uneven_pods(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     create_large_database(sandbox, "main")
     place(sandbox, "abcaa")
-    assert (
-        "so that ranges stay spread over zones" in run(sandbox, "scale", "--replicas=5").last_line
-    )
+    run(sandbox, "scale", "--replicas=5").expect(0, "so that ranges stay spread over zones")
 
 
 def test_the_spread_is_not_blamed_if_a_new_cluster_has_nothing_worth_moving(make_sandbox):
@@ -99,12 +96,11 @@ def test_older_databases_follow_the_placement(make_sandbox, placement, expected)
 
 
 @pytest.mark.parametrize("in_pods", [False, True])
-def test_run_sets_the_zones_that_the_placement_names(any_sandbox, in_pods):
-    sandbox = start_in_order(any_sandbox(3, ini={"cluster": {"placement": "a:1,b:1"}}))
+def test_run_sets_the_zones_that_the_placement_names(newest_or_real, in_pods):
+    sandbox = start_in_order(newest_or_real(3, ini={"cluster": {"placement": "a:1,b:1"}}))
     place(sandbox, "abc")
     for pod in sandbox.pods if in_pods else [None]:
-        ended = run(sandbox, pod=pod)
-        ended.expect(0)
+        run(sandbox, pod=pod).expect(0)
     assert zones_in_couchdb(sandbox) == ["a", "b", None]
     put(sandbox, "couchdb-2", "/orders")
     assert (places_of(sandbox, "abc"), run(sandbox).steps) == ({"ab"}, [])

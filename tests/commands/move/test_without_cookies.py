@@ -6,13 +6,12 @@ Without sessions they must still succeed, and a move must warn that they do not 
 
 import pytest
 
-from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import create_documents, has_equal_copies
+from tests.support.running.runs import run
+from tests.support.setups.move_trouble import WITHOUT_COOKIES
 from tests.support.setups.places import place
 from tests.support.setups.scaling import assert_data_on, with_data
 
-HANDLERS = {"authentication_handlers": "{couch_httpd_auth, default_authentication_handler}"}
-NO_COOKIES = {"chttpd": HANDLERS}
+NO_COOKIES = {"chttpd": WITHOUT_COOKIES}
 
 
 def test_run_copies_stalled_shard_maps(make_sandbox):
@@ -35,14 +34,3 @@ def test_a_scale_up_without_cookies_moves_data_and_warns(make_sandbox):
     warnings = run(sandbox, "scale", "--replicas=4").expect(0).json["warnings"]
     assert "this run's requests do not expire" in str(warnings)
     assert_data_on(sandbox, 4)
-
-
-@pytest.mark.slow
-@pytest.mark.moves
-@pytest.mark.parametrize("section", ["chttpd", "httpd"])
-def test_data_moves_on_real_nodes(real_sandbox, section):
-    sandbox = form_cluster(real_sandbox(1, ini={section: HANDLERS}))
-    create_documents(sandbox, "couchdb-0", "orders")
-    sandbox.scale(2)
-    run(form_cluster(sandbox), "rebalance").expect(0)
-    assert has_equal_copies(sandbox, "orders")

@@ -8,11 +8,19 @@ from collections.abc import Callable
 from couchdiscover_sandbox.http import Request, Response, Wire
 from couchdiscover_sandbox.testbed import Proceed
 from tests.support.checks.guard import Guard
-from tests.support.running.runs import form_cluster
+from tests.support.running.processes import Result
+from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import put
 from tests.support.setups.sandbox import Sandbox
 
 NO_SPACE = Response(500, {"error": "{{badmatch,{error,enospc}},\n [{couch_bt_engine,commit_data,1"})
+ERROR = Response(500, {"error": "error", "reason": "of the test"})
+LEASE = "/_node/_local/_config/couchdiscover/moving"
+VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
+WITHOUT_COOKIES = {"authentication_handlers": "{couch_httpd_auth, default_authentication_handler}"}
+"""The section ``chttpd`` or ``httpd`` of nodes that accept no session cookies."""
+
+Matches = Callable[[Request], object]
 
 
 def with_databases(sandbox: Sandbox, *names: str) -> Sandbox:
@@ -23,6 +31,50 @@ def with_databases(sandbox: Sandbox, *names: str) -> Sandbox:
         put(sandbox, "couchdb-0", f"/{name}/first", {})
     sandbox.scale(2)
     return form_cluster(sandbox)
+
+
+def answer_with(sandbox: Sandbox, answer: Response | Wire, matches: Matches) -> list[Request]:
+    """Gives this answer to all matching requests, and collects them in the returned list."""
+    answered = list[Request]()
+
+    def respond(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if not matches(request):
+            return proceed()
+        answered.append(request)
+        return answer
+
+    sandbox.intercept = respond
+    return answered
+
+
+def act_once(sandbox: Sandbox, is_due: Matches, act: Callable[[], object]) -> list[Request]:
+    """Acts before the first request at which it is due. The result is empty until then."""
+    done = list[Request]()
+
+    def look(_pod: str, request: Request, proceed: Proceed) -> Response | Wire:
+        if not done and is_due(request):
+            done.append(request)
+            act()
+        return proceed()
+
+    sandbox.intercept = look
+    return done
+
+
+def kill_when(sandbox: Sandbox, is_due: Matches, *words: str, timeout: str = "45s") -> Result:
+    """Runs a command whose requests all fail from the first one at which that is due."""
+    lost = answer_with(sandbox, Wire(reset=True), lambda request: lost or is_due(request))
+    ended = run(sandbox, *words, f"--timeout={timeout}")
+    sandbox.intercept = None
+    assert lost
+    return ended
+
+
+def interrupt_when_named(sandbox: Sandbox, *words: str, timeout: str = "30s") -> None:
+    """Runs a command that ends as in ``dies_when_copies_are_named``."""
+    dies_when_copies_are_named(sandbox)
+    run(sandbox, *words, f"--timeout={timeout}").expect(4)
+    sandbox.intercept = None
 
 
 def dies_when_copies_are_named(sandbox: Sandbox) -> None:

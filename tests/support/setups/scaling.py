@@ -89,6 +89,13 @@ def add_late_writes(sandbox: Sandbox, pod: str, count: int) -> str:
     return path
 
 
+def edit_member(sandbox: Sandbox, pod: str, **fields: object) -> None:
+    """Edits a member's document by hand, and waits until all nodes know it. ``decom`` cordons."""
+    path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
+    put(sandbox, "couchdb-0", path, ask(sandbox, "couchdb-0", path) | fields)
+    sandbox.network.skip(60)
+
+
 def fail_a_split(sandbox: Sandbox, database: str) -> None:
     """Makes the nodes report a failed shard split, which prevents moving the database."""
     job = {"id": "1", "job_state": "failed", "source": f"shards/00000000-3fffffff/{database}.1"}

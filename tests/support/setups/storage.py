@@ -9,6 +9,7 @@ commands against the real controllers.
 import json
 import re
 from collections.abc import Callable, Iterator
+from copy import deepcopy
 from itertools import count
 from typing import Any
 
@@ -69,7 +70,7 @@ class Storage:
 
     def get(self, kind: str, name: str) -> Object | None:
         """Returns an object, or None."""
-        return next((obj for obj in self._api.find(kind) if obj["metadata"]["name"] == name), None)
+        return deepcopy(self._peek(kind, name))
 
     def names(self, kind: str) -> list[str]:
         """Returns the names of all objects of a kind."""
@@ -77,7 +78,7 @@ class Storage:
 
     def edit(self, kind: str, name: str, patch: Object) -> None:
         """Applies a merge patch to an object."""
-        self._api.put(merged(self.get(kind, name), patch))
+        self._api.put(merged(self._peek(kind, name), patch))
 
     def volume_of(self, pod: str, template: str = "data") -> str:
         """Returns the name of the volume behind a pod's PVC."""
@@ -200,12 +201,20 @@ class Storage:
             self._describe_pods()
             controllers = (self._end_pods(), self._sync_volumes(), self._sync_pvcs(), self._start())
             has_acted = any(True for actions in controllers for _ in actions)
-            self._describe_pods()
+            if has_acted:
+                self._describe_pods()
         return has_acted
+
+    def _all(self, kind: str) -> list[Object]:
+        """Returns the objects without copying them, which would take half of a test's time."""
+        return [obj for key, obj in sorted(self._api._objects.items()) if key[0] == kind]
+
+    def _peek(self, kind: str, name: str) -> Object | None:
+        return next((obj for obj in self._all(kind) if obj["metadata"]["name"] == name), None)
 
     def _describe_pods(self) -> None:
         """Adds what the sandbox leaves out of the pods and of the StatefulSet."""
-        statefulset = self.get("StatefulSet", self._name)
+        statefulset = self._peek("StatefulSet", self._name)
         if statefulset is None:
             return
         if statefulset["metadata"]["generation"] != self._generation:
@@ -246,8 +255,8 @@ class Storage:
                 yield
 
     def _sync_volumes(self) -> Iterator[None]:
-        uids = {pvc["metadata"]["uid"] for pvc in self._api.find(PVC)}
-        for volume in self._api.find(PV):
+        uids = {pvc["metadata"]["uid"] for pvc in self._all(PVC)}
+        for volume in self._all(PV):
             name, owner = volume["metadata"]["name"], volume["spec"]["claimRef"].get("uid")
             phase = "Available" if not owner else "Bound" if owner in uids else "Released"
             if phase != volume["status"]["phase"]:
@@ -262,10 +271,10 @@ class Storage:
                 yield
 
     def _sync_pvcs(self) -> Iterator[None]:
-        in_use = json.dumps([pod.get("spec") for pod in self._api.find("Pod")])
-        for pvc in self._api.find(PVC):
+        in_use = json.dumps([pod.get("spec") for pod in self._all("Pod")])
+        for pvc in self._all(PVC):
             name, phase = pvc["metadata"]["name"], pvc.get("status", {}).get("phase")
-            volume = self.get(PV, pvc["spec"].get("volumeName", ""))
+            volume = self._peek(PV, pvc["spec"].get("volumeName", ""))
             owner = volume["spec"]["claimRef"] if volume else {}
             if "deletionTimestamp" in pvc["metadata"] and f'"{name}"' not in in_use:
                 self._api.remove(PVC, self.namespace, name)
@@ -283,7 +292,7 @@ class Storage:
     def _volume_for(self, pvc: Object) -> str | None:
         """Returns the volume that is reserved for a PVC, or else a new one unless it names one."""
         wanted, spec = self._metadata(pvc["metadata"]["name"]), pvc["spec"]
-        for volume in self._api.find(PV):
+        for volume in self._all(PV):
             name = str(volume["metadata"]["name"])
             is_reserved = volume["spec"]["claimRef"] == wanted
             fits = _gibibytes(volume["spec"]["capacity"]) >= _gibibytes(
@@ -310,7 +319,7 @@ class Storage:
     def _start(self) -> Iterator[None]:
         """Creates the PVCs of the expected pods, and starts each pod whose PVCs are bound."""
         for pod in (pod for pod in self.sandbox.pods if pod not in self._mounted):
-            pvcs = {name: self.get(PVC, name) for name in self._pvcs_of(pod)}
+            pvcs = {name: self._peek(PVC, name) for name in self._pvcs_of(pod)}
             for name in (name for name, pvc in pvcs.items() if pvc is None):
                 self._api.put(
                     {"kind": PVC, "metadata": self._metadata(name), "spec": self._template}

@@ -4,7 +4,7 @@ import re
 import shlex
 
 from tests.support.running.processes import Result
-from tests.support.running.runs import run
+from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, ask, put
 from tests.support.setups.orders import with_settled_orders
 from tests.support.setups.storage import Storage
@@ -34,9 +34,14 @@ def with_backup(make: Make, templates: tuple[str, ...] = ("data",)) -> Storage:
 
 
 def scaled_down(make: Make) -> Storage:
-    """Returns a cluster that ``scale`` has shrunk from four pods to three."""
-    storage = with_storage(make, 4)
-    run(storage.sandbox, "scale", "--replicas", "3").expect(0, "unused PVCs: data-couchdb-3.")
+    """Returns a cluster that ``scale`` has shrunk from four pods to three.
+
+    The fourth pod has joined last and has got no copies, which saves the time of a move.
+    """
+    sandbox = with_settled_orders(make)
+    sandbox.scale(4)
+    storage = Storage(form_cluster(sandbox))
+    run(sandbox, "scale", "--replicas", "3").expect(0, "unused PVCs: data-couchdb-3.")
     storage.settle()
     return storage
 
