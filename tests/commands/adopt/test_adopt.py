@@ -14,6 +14,8 @@ from couchdiscover_sandbox.couchdb.volume import File
 from couchdiscover_sandbox.http import Wire
 from tests.support.running.runs import call_after_requests, form_cluster, run
 from tests.support.running.scheduler import Scheduler
+from tests.support.setups.documents import write
+from tests.support.setups.move_trouble import answer_with
 from tests.support.setups.nodes import (
     QUICK,
     ask,
@@ -24,9 +26,8 @@ from tests.support.setups.nodes import (
     stop_pods,
 )
 from tests.support.setups.shard_files import start_on_volumes
-from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 DATABASES = {"three": 3, "two": 2, "one": 1}
 """Databases with their numbers of copies."""
@@ -38,10 +39,14 @@ def make_cluster(make, nodes, databases=(*DATABASES,), **options):
     sandbox = form_cluster(make(nodes, namespace="prod", **options))
     for name in databases:
         put(sandbox, "couchdb-0", f"/{name}?n={DATABASES[name]}")
-        for number in range(DOCUMENTS):
-            put(sandbox, "couchdb-0", f"/{name}/d{number}", {})
+        write(sandbox, name, range(DOCUMENTS))
     sandbox.network.skip(60)
     return sandbox
+
+
+def restored(make, sandbox, order=(0, 1, 2), **options):
+    """Starts new pods on copies of a cluster's volumes. See ``start_on_volumes``."""
+    return start_on_volumes(make, [*map(sandbox.volume, sandbox.pods)], order, **options)
 
 
 def assert_readable(sandbox, databases=(*DATABASES,)):
@@ -55,17 +60,15 @@ def assert_adopted(sandbox, *databases):
     """Asserts that ``adopt`` succeeds, and that ``run`` and ``check`` succeed afterwards."""
     planned = run(sandbox, "adopt", "--dry-run")
     assert planned.written == set(), planned.err
-    ended = run(sandbox, "adopt")
-    ended.expect(0)
+    ended = run(sandbox, "adopt").expect(0)
     assert planned.code == (3 if planned.steps else 0)  # swapped volumes can be harmless
     assert bool(planned.steps) is ("update_shard_maps" in ended.step_kinds)
     assert_readable(sandbox, databases or (*DATABASES,))
-    again = run(sandbox, "adopt")
-    again.expect(0, written=set())
+    run(sandbox, "adopt").expect(0, written=set())
     assert run(sandbox).code == run(sandbox, "check").code == 0
 
 
-RESTORED: dict[str, tuple[list[int | None], dict[str, str]]] = {
+RESTORED = {
     "another namespace, in another order": ([2, 0, 1], {}),
     "another StatefulSet": ([0, 1, 2], {"statefulset": "renamed"}),
     "another Service": ([1, 2, 0], {"service": "another"}),
@@ -87,11 +90,7 @@ def test_restored_volumes_are_adopted(make_sandbox, case):
 def test_one_node_is_asked_for_each_former_member(make_sandbox):
     """If a NetworkPolicy blocks the old nodes, each request about one of them takes 7 s."""
     sandbox = make_cluster(make_sandbox, 3, ["three"])
-    planned = run(
-        start_on_volumes(make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2]),
-        "adopt",
-        "--dry-run",
-    )
+    planned = run(restored(make_sandbox, sandbox), "adopt", "--dry-run")
     requests = {(r.pod, r.path) for r in planned.requests if ".prod." in r.path}
     pods, paths = map(set, zip(*requests, strict=True))
     assert len(requests) == len(pods) == len(paths) == 3
@@ -100,11 +99,7 @@ def test_one_node_is_asked_for_each_former_member(make_sandbox):
 def test_nodes_that_were_named_by_their_addresses(make_sandbox):
     names = {f"couchdb-{n}": {"name": f"couchdb@10.0.0.{n}"} for n in range(3)}
     sandbox = make_cluster(make_sandbox, 3, pod_options=names)
-    assert_adopted(
-        start_on_volumes(
-            make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2], namespace="prod"
-        )
-    )
+    assert_adopted(restored(make_sandbox, sandbox, namespace="prod"))
 
 
 def test_members_keep_their_documents(make_sandbox):
@@ -114,9 +109,7 @@ def test_members_keep_their_documents(make_sandbox):
         path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
         put(sandbox, pod, path, {**ask(sandbox, pod, path), "zone": f"of {pod}", "decom": True})
     sandbox.network.skip(60)
-    sandbox = start_on_volumes(
-        make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [2, 0, 1]
-    )
+    sandbox = restored(make_sandbox, sandbox, [2, 0, 1])
     assert run(sandbox, "adopt").code == 0
     documents = [
         ask(sandbox, pod, f"/_node/_local/_nodes/{sandbox.nodes[pod].name}") for pod in sandbox.pods
@@ -132,9 +125,7 @@ def test_one_docker_node_becomes_one_of_three(make_sandbox):
 
 def test_two_of_three_volumes_are_adopted_with_a_warning(make_sandbox):
     sandbox = make_cluster(make_sandbox, 3, ["three"])
-    copy = start_on_volumes(
-        make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods[:2]], [0, 1, None]
-    )
+    copy = restored(make_sandbox, sandbox, [0, 1, None])
     planned = run(copy, "adopt", "--dry-run")
     assert any("couchdb-2" in warning for warning in planned.json["warnings"])
     assert_adopted(copy, "three")
@@ -153,30 +144,27 @@ def test_adopting_snapshots_of_different_ages_keeps_the_newer_changes(make_sandb
     sandbox = start_on_volumes(make_sandbox, volumes, [0, 1, 2])
     assert run(sandbox, "adopt").code == 0
     for pod in sandbox.pods:
-        found = [
-            send_request(sandbox, pod, f"/three/{name}").status_code for name in ("d1", "d2", "new")
-        ]
-        assert found == [404, 404, 200], pod
+        answers = (send_request(sandbox, pod, f"/three/{name}") for name in ("d1", "d2", "new"))
+        assert [answer.status_code for answer in answers] == [404, 404, 200], pod
 
 
-def test_a_rollout_does_not_keep_copies_unequal(newest_or_real):
+def test_a_rollout_does_not_keep_copies_unequal(make_sandbox):
     """``adopt`` completes the shard copies during a rollout.
 
     The settings must wait for the end of the rollout, but its pods need the documents first.
     """
-    sandbox = make_cluster(newest_or_real, 3, ["three"])
-    wait_until(lambda: has_equal_copies(sandbox, "three"), clock=sandbox.network)
+    sandbox = make_cluster(make_sandbox, 3, ["three"])
     older = sandbox.volume("couchdb-0")
     put(sandbox, "couchdb-0", "/three/new?w=3", {})
     volumes = [older, *(sandbox.volume(pod) for pod in sandbox.pods[1:])]
     stop_pods(sandbox, *sandbox.pods)
-    restored = start_on_volumes(newest_or_real, volumes, [0, 1, 2])
-    restored.set_rollout(is_running=True)
-    run(restored, "adopt", "--timeout=15s").expect(4, "The rollout of StatefulSet couchdb")
-    assert has_equal_copies(restored, "three")
-    restored.set_rollout(is_running=False)
-    run(restored, "adopt").expect(0)
-    run(restored, "check").expect(0)
+    copy = start_on_volumes(make_sandbox, volumes, [0, 1, 2])
+    copy.set_rollout(is_running=True)
+    run(copy, "adopt", "--timeout=15s").expect(4, "The rollout of StatefulSet couchdb")
+    assert has_equal_copies(copy, "three")
+    copy.set_rollout(is_running=False)
+    run(copy, "adopt").expect(0)
+    run(copy, "check").expect(0)
 
 
 def test_reads_during_the_adoption_fail_or_return_all_documents(make_sandbox):
@@ -220,19 +208,9 @@ def test_an_original_that_does_not_answer_at_first(make_sandbox, monkeypatch):
     copy = sandbox.clone_into("stage", separate=True)
     monkeypatch.setattr(sandbox.network, "reconnect", lambda *_: None)  # no automatic connections
     sandbox.reconnect(copy)
-    lost = 0
-
-    def intercept(_pod, request, proceed):
-        nonlocal lost
-        if ".prod." in request.path and lost < 12:
-            lost += 1
-            return Wire(reset=True)
-        return proceed()
-
-    copy.intercept = intercept
-    ended = run(copy, "adopt")
-    ended.expect(6, reason="volume_duplicated", written=set())
-    assert lost == 12
+    lost = answer_with(copy, Wire(reset=True), lambda r: ".prod." in r.path and len(lost) < 12)
+    run(copy, "adopt").expect(6, reason="volume_duplicated", written=set())
+    assert len(lost) == 12
 
 
 @pytest.mark.parametrize("method", ["DELETE", "PUT"])
@@ -262,9 +240,7 @@ def test_a_database_that_was_deleted_while_a_node_was_away(make_sandbox, monkeyp
     sandbox.stop("couchdb-0")
     ask(sandbox, "couchdb-1", "/three", "DELETE")
     sandbox.network.skip(60)
-    sandbox = start_on_volumes(
-        make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2]
-    )
+    sandbox = restored(make_sandbox, sandbox)
     writer, merge, learns = sandbox.node("couchdb-0"), File.merge, False
 
     def merge_late(file, document):
@@ -295,12 +271,10 @@ def test_swapped_volumes_of_a_cluster_that_had_lost_one(make_sandbox):
     names += [f"one{number}" for number in range(3)]  # at least one of them is on a swapped volume
     for name in names:
         send_request(sandbox, "couchdb-0", f"/{name}?q=1&n=1", "PUT")
-        for number in range(DOCUMENTS):
-            put(sandbox, "couchdb-0", f"/{name}/d{number}", {})
+        write(sandbox, name, range(DOCUMENTS))
     sandbox.network.skip(60)
     for namespace in ("prod", "restored"):
-        volumes = [sandbox.volume(pod) for pod in sandbox.pods]
-        swapped = start_on_volumes(make_sandbox, volumes, [2, 0, 1], namespace=namespace)
+        swapped = restored(make_sandbox, sandbox, [2, 0, 1], namespace=namespace)
         assert run(swapped, "adopt").code == 0
         assert_readable(swapped, ["three", *names])
         shard_map = ask(swapped, "couchdb-0", "/_node/_local/_dbs/_users")
@@ -312,19 +286,16 @@ def test_one_volume_has_a_conflict_in_a_shard_map(make_sandbox):
     sandbox = make_cluster(make_sandbox, 3, ["three", "two"])
     conflict = Document.of("three", "1-0", {"by_range": {}, "by_node": {}})
     sandbox.node("couchdb-2").dbs.merge(conflict)
-    sandbox = start_on_volumes(
-        make_sandbox, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1, 2]
-    )
-    ended = run(sandbox, "adopt")
-    ended.expect(3, reason="shard_maps_conflicting")
+    sandbox = restored(make_sandbox, sandbox)
+    run(sandbox, "adopt").expect(3, reason="shard_maps_conflicting")
     assert_readable(sandbox, ["two"])
 
 
-# --- situations in which adopt writes nothing ---------------------------------------------------
+# --- situations in which adopt writes nothing ---
 
 
 def unavailable_pod(make, sandbox):
-    copy = start_on_volumes(make, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1])
+    copy = restored(make, sandbox, [0, 1])
     copy.stop("couchdb-1")
     return copy
 
@@ -336,7 +307,7 @@ def two_clusters(make, sandbox):
 
 def old_name_in_seedlist(make, sandbox):
     seeds = {"cluster": {"seedlist": sandbox.nodes["couchdb-0"].name}}
-    return start_on_volumes(make, [sandbox.volume(pod) for pod in sandbox.pods], [0, 1], ini=seeds)
+    return restored(make, sandbox, [0, 1], ini=seeds)
 
 
 def one_volume_for_two_pods(make, sandbox):
@@ -348,8 +319,7 @@ def one_volume_for_two_pods(make, sandbox):
 )
 def test_a_blocked_adoption_exits_with_6_and_writes_nothing(make_sandbox, situation):
     sandbox = situation(make_sandbox, make_cluster(make_sandbox, 2, ["three"]))
-    ended = run(sandbox, "adopt", *QUICK)
-    ended.expect(6, written=set())
+    run(sandbox, "adopt", *QUICK).expect(6, written=set())
 
 
 def test_a_volume_named_by_the_user(make_sandbox):
@@ -359,8 +329,7 @@ def test_a_volume_named_by_the_user(make_sandbox):
     sandbox = start_on_volumes(make_sandbox, [sandbox.volume("couchdb-0")], [None, 0])
     assert run(sandbox, "adopt", option).code == 0
     assert_readable(sandbox, ["three"])
-    again = run(sandbox, "adopt", option)
-    again.expect(0, written=set())
+    run(sandbox, "adopt", option).expect(0, written=set())
 
 
 @pytest.mark.parametrize("words", ["nonsense", "couchdb@nobody.example=couchdb-0", "{}=couchdb-9"])
@@ -368,8 +337,7 @@ def test_an_invalid_former_name_exits_with_2_and_writes_nothing(make_sandbox, wo
     sandbox = make_cluster(make_sandbox, 2, ["three"])
     former = sandbox.nodes["couchdb-0"].name
     sandbox.rename(namespace="restored")
-    ended = run(sandbox, "adopt", f"--former-name={words.format(former)}")
-    ended.expect(2, written=set())
+    run(sandbox, "adopt", f"--former-name={words.format(former)}").expect(2, written=set())
 
 
 def test_one_older_volume_with_many_databases(make_sandbox):
@@ -418,15 +386,12 @@ def test_more_unequal_copies_than_fit_in_memory(make_sandbox, monkeypatch):
     monkeypatch.setattr(verification, "ADOPTED_AT_ONCE", 2)
     sandbox = start_with_an_older_volume(make_sandbox)
     sandbox.pause_replication("couchdb-0")
-    stuck = run(sandbox, "adopt", *QUICK)
-    assert stuck.code == 4
+    stuck = run(sandbox, "adopt", *QUICK).expect(4)
     assert "Verifying: 2 of 10 databases done, 8 left" in stuck.err
     assert all(send_request(sandbox, "couchdb-1", f"/{name}/new").ok for name in BEHIND)
 
     sandbox = start_with_an_older_volume(make_sandbox)
-    ended = run(sandbox, "adopt")
-    ended.expect(0)
-    assert "Verified: 36 shard copies" in ended.last_line
+    run(sandbox, "adopt").expect(0, "Verified: 36 shard copies")
     assert all(has_equal_copies(sandbox, name) for name in BEHIND)
 
 
@@ -436,7 +401,7 @@ def test_verified_copies_count_no_more_after_a_restart(make_sandbox):
     That holds although the run has already discarded the details of those copies.
     """
     sandbox = make_cluster(make_sandbox, 3, ["three"])
-    sandbox = start_on_volumes(make_sandbox, [*map(sandbox.volume, sandbox.pods)], [0, 1, 2])
+    sandbox = restored(make_sandbox, sandbox)
 
     def intercept(pod, request, proceed):
         answer = proceed()
@@ -455,9 +420,7 @@ def test_verified_copies_count_no_more_after_a_restart(make_sandbox):
 
 def test_shard_maps_are_copied_if_replication_is_stuck(make_sandbox):
     """CouchDB 3.3.1 can leave a node without them for minutes."""
-    original = make_cluster(make_sandbox, 2)
-    volumes = [original.volume(pod) for pod in original.pods]
-    sandbox = start_on_volumes(make_sandbox, volumes, [0, 1, None])
+    sandbox = restored(make_sandbox, make_cluster(make_sandbox, 2), [0, 1, None])
     sandbox.slow_down_maps(1e6)
     assert "copy_shard_maps" in run(sandbox, "adopt", "--timeout=60s").expect(0).step_kinds
     assert_readable(sandbox)

@@ -11,10 +11,11 @@ from couchdiscover.observe.copies import comparison
 from couchdiscover_sandbox.couchdb.volume import File, Volume, has_hash
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.documents import write
+from tests.support.setups.move_trouble import act_once
 from tests.support.setups.nodes import (
     DEAD,
     DOCUMENTS,
-    Make,
     ask,
     create_database_on,
     create_documents,
@@ -39,7 +40,7 @@ from tests.support.setups.shard_files import (
     without_maps,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 
 @pytest.fixture
@@ -47,14 +48,38 @@ def uneven(make_sandbox):
     return split_on_one_node(make_sandbox)
 
 
+def purge(sandbox, path):
+    database, document = path.rsplit("/", 1)
+    revision = ask(sandbox, "couchdb-0", path)["_rev"]
+    ask(sandbox, "couchdb-0", f"{database}/_purge", "POST", {document: [revision]})
+    sandbox.network.skip(60)
+
+
+def delete(sandbox, path):
+    ask(sandbox, "couchdb-0", f"{path}?rev={ask(sandbox, 'couchdb-0', path)['_rev']}", "DELETE")
+
+
+def with_big(make):
+    """Returns a cluster that also has the database ``big``, with one range."""
+    sandbox = with_settled_orders(make)
+    put(sandbox, "couchdb-0", "/big?q=1")
+    write(sandbox, "big", range(DOCUMENTS))
+    sandbox.network.skip(60)
+    return sandbox
+
+
+def with_unfilled_copy(make):
+    """Returns a cluster, and a database whose shard map lists only a copy without documents."""
+    sandbox = with_settled_orders(make)
+    return sandbox, name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+
+
 # --- split shards ---
 
 
 def test_a_database_that_one_node_has_split(uneven):
     for words in (["check"], ["check", "--wait"], ["run"], ["rebalance"]):
-        ended = run(uneven, *words)
-        ended.expect(0)
-        assert ended.json["warnings"] == [], ended.err
+        assert run(uneven, *words).expect(0).json["warnings"] == []
 
 
 def test_a_split_copy_is_refilled_after_its_volume_was_lost(uneven):
@@ -121,8 +146,7 @@ def test_drain_moves_all_databases_that_can_be_moved(uneven):
         return Response(200, {"ok": True})
 
     intercept(uneven, restart)
-    ended = run(uneven, "drain", "--pod=couchdb-2")
-    assert ended.code == 3
+    ended = run(uneven, "drain", "--pod=couchdb-2").expect(3)
     assert "big" in ended.json["message"]
     assert files_of(uneven, "couchdb-3", "orders")
     assert not any("orders" in path for path in _named_files(uneven, "couchdb-2"))
@@ -149,38 +173,23 @@ def test_shards_are_being_split(make_sandbox, state):
     form_cluster(sandbox)
     intercept(sandbox, lambda _, r: Response(200, jobs) if r.path == "/_reshard/jobs" else None)
     for words in (["check"], ["check", "--wait"], ["rebalance"]):
-        ended = run(sandbox, *words)
-        ended.expect(0)
+        ended = run(sandbox, *words).expect(0)
         assert len(ended.json["warnings"]) == 1, ended.err
         assert f"{state}, job 001-a" in ended.json["warnings"][0]
     assert files_of(sandbox, "couchdb-3", "orders")
     assert not files_of(sandbox, "couchdb-3", "big")
 
 
-def purge(sandbox, path):
-    """Purges a document."""
-    database, document = path.rsplit("/", 1)
-    revision = ask(sandbox, "couchdb-0", path)["_rev"]
-    ask(sandbox, "couchdb-0", f"{database}/_purge", "POST", {document: [revision]})
-    sandbox.network.skip(60)
-
-
 @pytest.mark.parametrize(("documents", "purged"), [(0, False), (1, False), (1, True)])
 def test_a_split_half_has_lost_its_documents(make_sandbox, documents, purged):
     """The documents are still in the unsplit file that the split has left behind."""
-    sandbox = with_settled_orders(make_sandbox)
-    put(sandbox, "couchdb-0", "/big?q=1")
-    for number in range(DOCUMENTS):
-        put(sandbox, "couchdb-0", f"/big/d{number}", {})
-    sandbox.network.skip(60)
+    sandbox = with_big(make_sandbox)
     for number in range(4 if purged else 0):
         purge(sandbox, f"/big/d{number}")
     for pod in sandbox.pods:
         split(sandbox, "big", pod, keep=pod == "couchdb-1")
     for pod in sandbox.pods:
-        (path, former), *_ = (
-            item for item in files_of(sandbox, pod, "big").items() if HIGH in item[0]
-        )
+        path, former = next(i for i in files_of(sandbox, pod, "big").items() if HIGH in i[0])
         file = sandbox.node(pod).volume.shards[path] = File()
         file.purges = former.purges
         for document in [*former.docs.values()][:documents]:
@@ -190,18 +199,11 @@ def test_a_split_half_has_lost_its_documents(make_sandbox, documents, purged):
 
 def test_whole_files_that_a_split_has_left(make_sandbox):
     """The unsplit files are not reused, even without shard maps, so purges stay in effect."""
-    sandbox = with_settled_orders(make_sandbox)
-    put(sandbox, "couchdb-0", "/big?q=1")
-    revisions = {
-        name: ask(sandbox, "couchdb-0", f"/big/{name}", "PUT", {})["rev"]
-        for name in (f"d{number}" for number in range(DOCUMENTS))
-    }
-    sandbox.network.skip(60)
+    sandbox = with_big(make_sandbox)
     for pod in sandbox.pods:
         split(sandbox, "big", pod, keep=True)
-    ask(sandbox, "couchdb-0", f"/big/d0?rev={revisions['d0']}", "DELETE")
-    ask(sandbox, "couchdb-0", "/big/_purge", "POST", {"d1": [revisions["d1"]]})
-    sandbox.network.skip(60)
+    delete(sandbox, "/big/d0")
+    purge(sandbox, "/big/d1")
     assert run(sandbox, "check").problems == {}
     assert run(sandbox, "adopt").written == set()
     restored = without_maps(make_sandbox, sandbox)
@@ -216,16 +218,12 @@ def test_whole_files_that_a_split_has_left(make_sandbox):
 def test_a_backup_without_shard_maps(make_sandbox):
     sandbox = without_maps(make_sandbox, with_settled_orders(make_sandbox))
     for command in ("run", "check"):
-        ended = run(sandbox, command)
-        ended.expect(3, reason="files_unmapped")
+        ended = run(sandbox, command).expect(3, reason="files_unmapped")
         assert "finish_cluster" not in ended.step_kinds
-    ended = run(sandbox, "adopt")
-    ended.expect(0)
+    run(sandbox, "adopt").expect(0)
     assert count(sandbox) == {DOCUMENTS}
     for command in ("run", "check"):
-        ended = run(sandbox, command)
-        ended.expect(0)
-        assert ended.json["warnings"] == [], ended.err
+        assert run(sandbox, command).expect(0).json["warnings"] == []
 
 
 def test_files_that_moved_data_left_behind(make_sandbox):
@@ -234,11 +232,8 @@ def test_files_that_moved_data_left_behind(make_sandbox):
     old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-1"))
     for owners in ([old], [old, new], [new]):
         name_owners(sandbox, "orders", owners)
-    revision = ask(sandbox, "couchdb-0", "/orders/d0")["_rev"]
-    ask(sandbox, "couchdb-0", "/orders/_purge", "POST", {"d0": [revision]})
-    revision = ask(sandbox, "couchdb-0", "/orders/d1")["_rev"]
-    ask(sandbox, "couchdb-0", f"/orders/d1?rev={revision}", "DELETE")
-    sandbox.network.skip(60)
+    delete(sandbox, "/orders/d1")
+    purge(sandbox, "/orders/d0")
     assert run(sandbox, "adopt").written == set()
     restored = without_maps(make_sandbox, sandbox)
     assert run(restored, "adopt").code == 0
@@ -263,15 +258,12 @@ def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox):
 def test_a_deleted_database_whose_files_were_restored(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     restore_files_of_deleted(sandbox)
-    ended = run(sandbox, "check")
-    ended.expect(0)
+    ended = run(sandbox, "check").expect(0)
     assert "files_obsolete" in ended.problems, ended.err
-    ended = run(sandbox, "adopt")
-    ended.expect(0, written=set())
+    run(sandbox, "adopt").expect(0, written=set())
     assert count(sandbox) == {404}
-    ended = run(sandbox, "adopt", "--undelete=orders")
-    ended.expect(0)
-    assert count(sandbox) == {DOCUMENTS}, ended.err
+    run(sandbox, "adopt", "--undelete=orders").expect(0)
+    assert count(sandbox) == {DOCUMENTS}
     assert run(sandbox, "adopt", "--undelete=orders").written == set()
     assert run(sandbox, "check").problems == {}
 
@@ -279,9 +271,7 @@ def test_a_deleted_database_whose_files_were_restored(make_sandbox):
 def test_documents_were_purged_before_the_database_was_deleted(make_sandbox):
     """A purge raises the update sequence, although it leaves CouchDB no change to replicate."""
     sandbox = with_settled_orders(make_sandbox)
-    revision = ask(sandbox, "couchdb-0", "/orders/d0")["_rev"]
-    ask(sandbox, "couchdb-0", "/orders/_purge", "POST", {"d0": [revision]})
-    sandbox.network.skip(60)
+    purge(sandbox, "/orders/d0")
     sandbox.stop("couchdb-2")
     ask(sandbox, "couchdb-0", "/orders", "DELETE")
     sandbox.network.skip(60)
@@ -302,15 +292,13 @@ def test_documents_written_after_the_deletion(make_sandbox, recreated):
         create_documents(sandbox, "couchdb-0", "orders")
     sandbox.start("couchdb-2")
     sandbox.network.skip(60)
-    ended = run(sandbox)
-    ended.expect(0)
+    ended = run(sandbox).expect(0)
     assert ended.json["warnings"] == []
     assert run(sandbox, "check").problems == {"files_obsolete": "info"}
     for path, file in files_of(sandbox, "couchdb-2", "orders").items():
         if path not in _named_files(sandbox, "couchdb-2"):
             file.put(next(iter(file.docs.values())))
-    ended = run(sandbox)
-    assert ended.code == 0
+    ended = run(sandbox).expect(0)
     assert any("orders" in warning for warning in ended.json["warnings"]) == recreated
     level = "warning" if recreated else "info"
     assert run(sandbox, "check").problems == {"files_obsolete": level}
@@ -340,8 +328,7 @@ def test_shard_maps_are_older_than_the_files(make_sandbox):
 def test_a_script_removed_a_running_node_from_the_maps(make_sandbox):
     sandbox = with_settled_orders(make_sandbox)
     name = name_wrong_node(sandbox)
-    ended = run(sandbox, "check")
-    ended.expect(3, reason="files_unmapped")
+    run(sandbox, "check").expect(3, reason="files_unmapped")
     assert run(sandbox, "adopt").code == 0
     assert count(sandbox, name) == {DOCUMENTS}
     assert run(sandbox, "check").code == 0
@@ -361,28 +348,24 @@ def test_a_map_names_a_copy_that_was_never_filled(make_sandbox, had_loss):
     name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
     assert count(sandbox, name) == {0}
     for command in ("check", "run"):
-        ended = run(sandbox, command)
-        ended.expect(3, reason="files_unmapped")
+        run(sandbox, command).expect(3, reason="files_unmapped")
     assert run(sandbox, "adopt").code == 0
     assert count(sandbox, name) == {DOCUMENTS}
     assert run(sandbox, "check").code == 0
 
 
 @pytest.mark.parametrize("copies", [1, 2])
-@pytest.mark.in_ci
 def test_documents_are_written_to_a_copy_that_was_never_filled(make_sandbox, copies, monkeypatch):
     """We cannot tell which documents are right, so a person must save those in the other files."""
     sandbox = with_settled_orders(make_sandbox, 4)
     pods = sandbox.pods[:copies]
     name = create_database_on(sandbox, {sandbox.nodes[pod].name for pod in pods})
-    for number in range(DOCUMENTS):
-        put(sandbox, "couchdb-0", f"/{name}/d{number}", {})
+    write(sandbox, name, range(DOCUMENTS))
     sandbox.network.skip(60)
     name_owners(sandbox, name, [sandbox.nodes["couchdb-3"].name])
     put(sandbox, "couchdb-0", f"/{name}/new", {})
     for command in ("run", "adopt"):
-        ended = run(sandbox, command)
-        ended.expect(0)
+        ended = run(sandbox, command).expect(0)
         assert any("no other copy" in warning for warning in ended.json["warnings"])
     assert run(sandbox, "check").problems["files_obsolete"] == "warning"
     assert count(sandbox, name) == {1}
@@ -400,18 +383,16 @@ def test_documents_are_written_to_a_copy_that_was_never_filled(make_sandbox, cop
 
 
 def test_documents_were_purged_from_a_copy_that_was_never_filled(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
-    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    sandbox, name = with_unfilled_copy(make_sandbox)
     revision = ask(sandbox, "couchdb-0", f"/{name}/purged", "PUT", {})["rev"]
     ask(sandbox, "couchdb-0", f"/{name}/_purge", "POST", {"purged": [revision]})
     assert run(sandbox, "check").problems["files_obsolete"] == "warning"
 
 
 @pytest.mark.parametrize("command", ["run", "check --wait", "adopt"])
-def test_the_node_with_an_empty_copy_starts_late(make_sandbox: Make, command: str) -> None:
+def test_the_node_with_an_empty_copy_starts_late(make_sandbox, command):
     """While it is away, its copy could have the documents."""
-    sandbox = with_settled_orders(make_sandbox)
-    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    sandbox, name = with_unfilled_copy(make_sandbox)
     sandbox.stop("couchdb-2")
     call_after_requests(sandbox, "_membership", lambda: sandbox.start("couchdb-2"), times=8)
     ended = run(sandbox, *command.split(), "--timeout=20s")
@@ -435,14 +416,12 @@ def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox):
     sandbox.start("couchdb-1")
     sandbox.network.skip(3600)
     put(sandbox, "couchdb-0", "/orders?n=4")
-    for number in range(DOCUMENTS):
-        put(sandbox, "couchdb-0", f"/orders/d{number}", {})
+    write(sandbox, "orders", range(DOCUMENTS))
     sandbox.network.skip(60)
     old, new = (sandbox.nodes[pod].name for pod in ("couchdb-0", "couchdb-2"))
     for owners in ([old], [old, new], [new]):
         name_owners(sandbox, "orders", owners)
-    revision = ask(sandbox, "couchdb-0", "/orders/d1")["_rev"]
-    ask(sandbox, "couchdb-0", f"/orders/d1?rev={revision}", "DELETE")
+    delete(sandbox, "/orders/d1")
     for pod in ("couchdb-2", "couchdb-1", "couchdb-3"):
         sandbox.network.skip(60)
         sandbox.lose_volume(pod)
@@ -457,8 +436,7 @@ def test_a_volume_is_lost_after_its_data_was_moved_there(make_sandbox):
 
 def test_nodes_get_new_names_after_a_volume_was_lost(make_sandbox):
     """If a database had moved to the lost volume, its earlier file is still not used."""
-    sandbox = with_settled_orders(make_sandbox)
-    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    sandbox, name = with_unfilled_copy(make_sandbox)
     sandbox.lose_volume("couchdb-2")
     sandbox.network.skip(60)
     assert run(sandbox, "run", "--accept-data-loss").code == 0
@@ -474,12 +452,10 @@ def test_nodes_get_new_names_while_a_volume_is_missing(make_sandbox):
 
     Only a person can choose to use the file from before the move.
     """
-    sandbox = with_settled_orders(make_sandbox)
-    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    sandbox, name = with_unfilled_copy(make_sandbox)
     volumes = [sandbox.volume(pod) for pod in sandbox.pods]
     renamed = start_on_volumes(make_sandbox, volumes, [0, 1, None])
-    refused = run(renamed, "adopt")
-    refused.expect(3, reason="shards_lost", written=set())
+    run(renamed, "adopt").expect(3, reason="shards_lost", written=set())
     assert run(renamed, "adopt", f"--undelete={name}").code == 0
     assert count(renamed, name) == {DOCUMENTS}
 
@@ -490,11 +466,8 @@ def test_documents_were_purged_after_a_split(make_sandbox):
     The purges explain the difference, although each split copy records only the purges of its own
     range.
     """
-    sandbox = with_settled_orders(make_sandbox)
-    put(sandbox, "couchdb-0", "/big?q=1")
+    sandbox = with_big(make_sandbox)
     names = [f"d{number}" for number in range(DOCUMENTS)]
-    for name in names:
-        put(sandbox, "couchdb-0", f"/big/{name}", {})
     low, high = ([name for name in names if has_hash(half, name)] for half in (LOW, HIGH))
     for name in high[:2]:
         purge(sandbox, f"/big/{name}")
@@ -506,32 +479,26 @@ def test_documents_were_purged_after_a_split(make_sandbox):
 
 def test_thousands_of_old_files(make_sandbox):
     """``rebalance`` leaves them until the nodes were restarted. ``run`` reads only some of them."""
-    sandbox = with_settled_orders(make_sandbox)
-    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
+    sandbox, name = with_unfilled_copy(make_sandbox)
     for number in range(3000):
         path = f"shards/{WHOLE}/orders.{number:010}"
         sandbox.node(sandbox.pods[number % 3]).volume.shards[path] = File()
     assert len(run(sandbox).requests) < 2000
-    ended = run(sandbox, "check")
-    ended.expect(3, reason="files_unmapped")
+    run(sandbox, "check").expect(3, reason="files_unmapped")
     assert run(sandbox, "adopt").code == 0
     assert count(sandbox, name) == {DOCUMENTS}
 
 
 def test_a_database_is_deleted_while_its_map_is_corrected(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
-    name = name_wrong_node(sandbox, sandbox.nodes["couchdb-2"].name)
-    deleted = False
-
-    def delete(_, request):
-        nonlocal deleted
-        if not deleted and request.method == "POST" and "include_docs" in request.target:
-            deleted = True
-            ask(sandbox, "couchdb-0", f"/{name}", "DELETE")
-
-    intercept(sandbox, delete)
+    sandbox, name = with_unfilled_copy(make_sandbox)
+    done = act_once(
+        sandbox,
+        lambda request: request.method == "POST" and "include_docs" in request.target,
+        lambda: ask(sandbox, "couchdb-0", f"/{name}", "DELETE"),
+    )
     run(sandbox, "adopt")
-    assert (deleted, count(sandbox, name)) == (True, {404})
+    assert done
+    assert count(sandbox, name) == {404}
 
 
 def test_a_name_that_no_node_has(make_sandbox):
@@ -546,8 +513,7 @@ def test_a_name_that_no_node_has(make_sandbox):
     for command in ("run", "check"):
         assert any("not members" in warning for warning in run(sandbox, command).json["warnings"])
         assert DEAD in ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")["by_node"]
-    ended = run(sandbox, "rebalance")
-    ended.expect(3, reason="shards_lost")
+    run(sandbox, "rebalance").expect(3, reason="shards_lost")
     assert DEAD not in ask(sandbox, "couchdb-0", "/_node/_local/_dbs/orders")["by_node"]
     assert DEAD in ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{name}")["by_node"]
 
@@ -563,8 +529,7 @@ def test_volumes_whose_pods_are_numbered_from_1(make_sandbox):
     for pod, volume in zip(sandbox.pods, volumes, strict=True):
         sandbox.restore(pod, volume)
     sandbox.network.skip(60)
-    ended = run(sandbox, "adopt")
-    ended.expect(0)
+    run(sandbox, "adopt").expect(0)
     assert (count(sandbox), count(sandbox, alone)) == ({DOCUMENTS}, {1})
     assert run(sandbox).code == run(sandbox, "check").code == 0
 

@@ -17,7 +17,7 @@ from couchdiscover.couch.answers import edited_map_document
 from couchdiscover.couch.shards import Copy, FileInfo, ShardMap, count_copies, has_hash
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import ask, put
+from tests.support.setups.nodes import ask, intercept, put
 
 HERE = ("a@now", "b@now", "c@now")
 GONE = ("a@then", "b@then", "c@then")
@@ -98,15 +98,12 @@ def test_a_map_is_rewritten_only_if_its_copies_were_read_and_found(
     sandbox.rename(namespace="restored")
     sandbox.network.skip(60)
     before = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/three")
+    failure = Response(404 if reason == "no_db_file" else 500, {"error": "e", "reason": reason})
 
-    def intercept(pod, request, proceed):
-        if pod[-1] in pods and re.search(r"three\.\d+$", request.path):
-            return Response(
-                404 if reason == "no_db_file" else 500, {"error": "e", "reason": reason}
-            )
-        return proceed()
+    def fail(pod, request):
+        return failure if pod[-1] in pods and re.search(r"three\.\d+$", request.path) else None
 
-    sandbox.intercept = intercept
+    intercept(sandbox, fail)
     ended = run(sandbox, "adopt", "--timeout=5")
     assert ended.code != 0
     assert message in ended.err
@@ -133,9 +130,7 @@ def test_a_map_names_what_is_there(shard_map, now, there):
         assert set(names) <= {*HERE, ELSEWHERE}
         assert (ELSEWHERE in names) <= (ELSEWHERE in shard_map.by_range[range_])
         file = shard_map.file(range_)
-        named = [
-            there[Copy(name, file)] for name in names if name != ELSEWHERE
-        ]  # each one is there
+        named = [there[Copy(name, file)] for name in names if name != ELSEWHERE]  # or a KeyError
         filled = [info for (_, its), info in there.items() if its == file and not info.blank]
         assert all(not info.blank for info in named) or not filled
 

@@ -21,7 +21,7 @@ from tests.support.setups.nodes import ask, create_database_on, intercept, put
 from tests.support.setups.places import place
 from tests.support.setups.situations import configure, make_cluster, pass_time
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 OLD, FIRST = "couchdb-3", "couchdb-0"
 DRAIN = "drain", f"--pod={OLD}"
@@ -91,7 +91,6 @@ CASES = [
 
 
 @pytest.mark.parametrize(("copies", "phase"), CASES)
-@pytest.mark.in_ci
 def test_each_write_in_each_phase(make_sandbox, copies, phase):
     database = Database(make_sandbox, copies)
     done = act_once(
@@ -339,7 +338,6 @@ def is_waiting(database):
 
 
 @pytest.mark.parametrize("is_replaced", [True, False])
-@pytest.mark.in_ci
 def test_a_busy_document_stays_deleted(make_sandbox, monkeypatch, is_replaced):
     database = with_index_wait(make_sandbox, monkeypatch)
     act_once(database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
@@ -354,7 +352,6 @@ def test_a_busy_document_stays_deleted(make_sandbox, monkeypatch, is_replaced):
 
 
 @pytest.mark.parametrize(("refusals", "code"), [(1, 0), (100, 3)])
-@pytest.mark.in_ci
 def test_a_copy_that_keeps_an_outdated_revision_begins_again(
     make_sandbox, monkeypatch, refusals, code
 ):
@@ -376,7 +373,6 @@ def test_a_copy_that_keeps_an_outdated_revision_begins_again(
     assert database.send("GET", "d1")["reason"] == "deleted"
 
 
-@pytest.mark.in_ci
 def test_a_document_that_becomes_busy_during_a_long_fill_stays_deleted(make_sandbox):
     database = Database(make_sandbox, 3, documents=600)
     replication = database.sandbox.network.replication
@@ -401,7 +397,6 @@ def test_a_busy_document_stays_deleted_if_an_old_file_is_filled(make_sandbox, mo
 
 
 @pytest.mark.parametrize("has_fill_marker", [True, False])
-@pytest.mark.in_ci
 def test_clients_purge_and_update_between_two_runs(make_sandbox, monkeypatch, has_fill_marker):
     """The purge makes the file start over.
 

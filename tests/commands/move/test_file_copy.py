@@ -22,7 +22,10 @@ from tests.support.setups.kubernetes import KubernetesApi
 from tests.support.setups.pod_exec import STDIN, STDOUT, corrupt, disconnect, truncate
 from tests.support.stubs.couch_files import NEW_UUID, UUID, data, header, padded
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the scripts need GNU coreutils")
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="the scripts need GNU coreutils"),
+    pytest.mark.in_ci,
+]
 
 FILE = ShardFile("shop/$orders(1)+$HOME", "00000000-ffffffff", ".1700000000")
 PIECE = 16 * BLOCK
@@ -120,6 +123,7 @@ def test_a_broken_stream_continues_where_it_stopped(pods):
     pods.assert_copied()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", [disconnect, truncate, corrupt])
 @pytest.mark.parametrize(
     ("pod", "stream", "place"),

@@ -63,6 +63,7 @@ def holders(sandbox):
     return {pods[name] for names in shards.values() for name in names}
 
 
+@pytest.mark.in_ci
 @each_size
 def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox):
     sandbox = grown(make_sandbox)
@@ -143,6 +144,7 @@ def copied_by_hand(sandbox, pod, uuid):
     return path
 
 
+@pytest.mark.in_ci
 @each_size
 @pytest.mark.parametrize("uuid", ["", "f" * 32])
 def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(make_sandbox, uuid):
@@ -155,6 +157,7 @@ def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(make_sandbox
     assert path in str(ended.json["warnings"])
 
 
+@pytest.mark.in_ci
 def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox):
     sandbox = grown(make_sandbox)
     path = copied_by_hand(sandbox, "couchdb-1", "f" * 32)
@@ -188,6 +191,7 @@ def test_old_files_stay_until_their_node_was_restarted(make_sandbox, monkeypatch
     assert holders(sandbox) > {"couchdb-3"}
 
 
+@pytest.mark.in_ci
 def test_a_deletion_that_comes_too_late_is_refused(make_sandbox):
     """The command was paused right before it, so another run could have used the file again."""
     sandbox = grown(make_sandbox)
@@ -241,6 +245,7 @@ def test_a_database_deleted_during_a_drain_leaves_no_files(make_sandbox):
         assert not [path for path in sandbox.node(pod).volume.shards if "/more." in path], pod
 
 
+@pytest.mark.in_ci
 @each_size
 def test_a_database_recreated_during_a_drain_is_kept(make_sandbox):
     """Its deletion conflicts with a change of its shard map, which is deleted, too. The new

@@ -22,7 +22,7 @@ from tests.support.setups.situations import configure
 
 OLD, NEW = "couchdb-0", "couchdb-2"
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 REVS_LIMIT = 10
 """The default of 1000 behaves in the same way, but needs a hundred times as many updates."""

@@ -5,7 +5,6 @@ continues or reports success without the lease, ignores a cancellation, or keeps
 volume.
 """
 
-
 import pytest
 
 from couchdiscover.commands.move import observe

@@ -22,6 +22,9 @@ from tests.support.setups.move_trouble import ERROR, act_once, answer_with
 from tests.support.setups.nodes import ask, intercept, put
 from tests.support.setups.situations import configure
 
+pytestmark = pytest.mark.in_ci
+
+
 FIRST, SECOND, NEW = (f"couchdb-{ordinal}" for ordinal in range(3))
 LIMIT = 10
 
@@ -175,6 +178,7 @@ def test_a_purge_among_the_blank_ones_makes_the_range_forget_again(make_sandbox)
     assert not real_purges(sandbox)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_missed_a_purge", [False, True])
 def test_the_next_run_reuses_a_file_unless_it_has_missed_a_purge(make_sandbox, has_missed_a_purge):
     """The first run leaves a filled, unmapped file with its fill marker."""
@@ -190,6 +194,7 @@ def test_the_next_run_reuses_a_file_unless_it_has_missed_a_purge(make_sandbox, h
     assert_all_copies_have(sandbox, 28 if has_missed_a_purge else 29)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "burst", "keep_coming"), [(0, 1, False), (1, 1, False), (1, LIMIT, True)]
 )
@@ -235,6 +240,7 @@ def test_a_document_that_a_purge_has_overtaken_in_the_fill_reaches_the_new_copy(
     assert "d5" in files_of(sandbox)[NEW].live
 
 
+@pytest.mark.slow
 def test_an_old_file_sends_no_purge_to_a_later_copy(make_sandbox):
     """A slow request writes to the file of a dropped copy, when the range has moved on."""
     sandbox = before_a_third_copy(make_sandbox, purges=0)
@@ -272,6 +278,7 @@ def test_an_older_revision_of_a_purged_document_does_not_return(make_sandbox, be
         assert [leaf.body for leaf in file.docs["d5"].leaves] == [{"again": True}]
 
 
+@pytest.mark.slow
 def test_a_fill_that_keeps_failing_times_out(make_sandbox):
     """Each attempt leaves its placeholder in the shard map, and the next round removes that."""
     sandbox, attempts = before_a_third_copy(make_sandbox), list[Request]()

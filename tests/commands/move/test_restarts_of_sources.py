@@ -4,7 +4,6 @@ What could go wrong: an upload is confirmed by old files alone, a kill makes the
 where the range was, an ordinary scale-up restarts a node, or the plan hides a restart.
 """
 
-
 import pytest
 
 from couchdiscover.commands.move.phases import nodes_to_restart
@@ -15,6 +14,9 @@ from tests.support.setups.documents import write
 from tests.support.setups.move_trouble import ERROR, answer_with
 from tests.support.setups.nodes import ask, put
 from tests.support.setups.situations import configure
+
+pytestmark = pytest.mark.in_ci
+
 
 FIRST = "couchdb-0"
 REBALANCE = "rebalance", "--allow-one-copy"
@@ -48,6 +50,7 @@ def test_all_earlier_nodes_restart_when_the_last_of_them_leaves(owners, cordoned
     assert nodes_to_restart("a", [*owners], [*"abc"], frozenset(cordoned)) == {*restarting}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 4), (3, 6)])
 def test_an_ordinary_scale_up_restarts_no_node(make_sandbox, before, after):
     sandbox = grown(make_sandbox, before, after)
@@ -55,6 +58,7 @@ def test_an_ordinary_scale_up_restarts_no_node(make_sandbox, before, after):
     assert restarts(sandbox) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [1, 3])
 def test_the_only_earlier_node_restarts_as_planned(make_sandbox, n):
     sandbox = grown(make_sandbox, 1, 6, n)
@@ -62,6 +66,7 @@ def test_the_only_earlier_node_restarts_as_planned(make_sandbox, n):
     assert restarts(sandbox) == {FIRST}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("age", "restarting"), [(0, {FIRST}), (EARLIER_SECONDS, set())])
 def test_the_next_run_knows_where_a_range_was(make_sandbox, age, restarting):
     """The first run has only added copies, so the shard map shows no move and three nodes."""
@@ -77,6 +82,7 @@ def test_the_next_run_knows_where_a_range_was(make_sandbox, age, restarting):
     assert {*planned_restarts(sandbox)} == restarts(sandbox) == restarting
 
 
+@pytest.mark.slow
 def test_a_run_that_is_killed_before_the_restart_leaves_it_to_the_next(make_sandbox):
     sandbox = grown(make_sandbox, 1, 2, n=1)
     answer_with(sandbox, ERROR, lambda request: request.path.endswith("/_restart"))

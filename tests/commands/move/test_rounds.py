@@ -99,6 +99,7 @@ def test_a_new_view_between_the_rounds_gets_its_wait(make_sandbox):
     assert index_waits(ended) == 2
 
 
+@pytest.mark.in_ci
 def test_a_purge_between_the_rounds_stays(make_sandbox):
     sandbox, database = on_both_leaving_pods(make_sandbox)
     purge = {"secret": [ask(sandbox, "couchdb-0", f"/{database}/secret", "PUT", {})["rev"]]}
@@ -186,6 +187,7 @@ def test_surplus_copies_are_dropped(make_sandbox, old, new):
     assert_readable(sandbox, documents)
 
 
+@pytest.mark.in_ci
 def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox):
     """While the drain waits, one copy gets a document and a local one. Nothing replicates them."""
     sandbox = make_cluster(make_sandbox)
@@ -205,6 +207,7 @@ def test_a_copy_is_dropped_only_when_the_others_have_everything(make_sandbox):
         assert ask(sandbox, pod, local)["seq"] == 7
 
 
+@pytest.mark.in_ci
 def test_no_copy_is_dropped_while_permissions_differ(make_sandbox):
     sandbox, security = make_cluster(make_sandbox), {"members": {"names": ["ann"]}}
     configure(sandbox, sandbox.pods, "cluster/n", "2")
@@ -231,6 +234,7 @@ def test_a_cancelled_drain_drops_no_copy(make_sandbox):
     assert "moves_unfinished" not in run(sandbox, "check").problems
 
 
+@pytest.mark.in_ci
 @pytest.mark.parametrize(("age", "waits"), [(REQUEST_SECONDS / 2, True), (REQUEST_SECONDS, False)])
 def test_a_repeated_drain_allows_for_an_earlier_clock_that_was_behind(make_sandbox, age, waits):
     sandbox = make_cluster(make_sandbox, 4)

@@ -19,6 +19,9 @@ from tests.support.setups.scaling import assert_data_on, with_data
 from tests.support.stubs.couch_files import UUID, data
 from tests.support.stubs.observations import RANGE, name, node, observation
 
+pytestmark = pytest.mark.in_ci
+
+
 ORDERS = ShardFile("orders", RANGE, ".1")
 TOKEN = "token-of-the-test"
 SCALE = "scale", "--replicas=4"
@@ -85,6 +88,7 @@ def test_nothing_runs_in_a_pod_without_the_option(sandbox):
     assert not [request for request in sandbox.api.requests if request.path.endswith("/exec")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["get", "create"])
 def test_a_missing_permission_is_reported_once(sandbox, verb):
     sandbox.api.forbid(verb, "pods/exec")
@@ -92,6 +96,7 @@ def test_a_missing_permission_is_reported_once(sandbox, verb):
     assert line.startswith(f"{ALL_FILES}we may not get and create pods/exec of couchdb-")
 
 
+@pytest.mark.slow
 def test_an_image_without_a_shell_is_reported_once(sandbox, tmp_path):
     sandbox.api.exec.path = str(tmp_path)
     (line,) = fall_back(sandbox)
@@ -99,6 +104,7 @@ def test_an_image_without_a_shell_is_reported_once(sandbox, tmp_path):
     assert line.endswith(" has no shell.")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "cause"),
     [
@@ -117,6 +123,7 @@ def test_a_failing_api_is_reported_without_its_text(sandbox, answer, cause):
     assert len({line.split()[2] for line in lines}) == len(lines), "one line for each file"
 
 
+@pytest.mark.slow
 @needs_coreutils
 def test_an_unknown_header_leaves_no_staged_file(sandbox, tmp_path):
     folders = Folders.of("data", "data")
@@ -151,6 +158,7 @@ def test_a_dry_run_suggests_the_option_for_many_documents(sandbox, monkeypatch):
     assert not sandbox.api.exec.commands
 
 
+@pytest.mark.slow
 def test_the_log_and_a_dry_run_name_the_ranges_with_purges(sandbox, monkeypatch):
     monkeypatch.setattr(file_notes, "WORTH_SUGGESTING", 10)
     missing = {f"gone-{number}": [f"1-{'0' * 32}"] for number in range(20)}

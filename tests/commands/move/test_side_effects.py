@@ -22,7 +22,7 @@ from tests.support.setups.nodes import (
 from tests.support.setups.orders import FIRST, NEW, POD, SECOND, local_values, with_local_documents
 from tests.support.setups.situations import configure
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 PERUSER = "/_node/_local/_config/couch_peruser/enable"
 

@@ -15,6 +15,8 @@ from tests.support.running.scheduler import KILLED, Load, Scheduler
 from tests.support.setups.nodes import ask
 from tests.support.setups.orders import FIRST, NEW, with_settled_orders
 
+pytestmark = pytest.mark.slow
+
 DRAIN = ("drain", "--replicas=3")
 
 
@@ -34,7 +36,6 @@ def assert_drained(sandbox, documents):
     assert ids(sandbox) == documents
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("writes", [math.inf, 1, 2, 3, 4])
 def test_reopen_runs_beside_the_drain_and_may_be_killed(make_sandbox, writes):
     sandbox = four_chart_pods(make_sandbox)
@@ -54,7 +55,6 @@ def test_reopen_runs_beside_the_drain_and_may_be_killed(make_sandbox, writes):
     assert_drained(sandbox, documents)
 
 
-@pytest.mark.slow
 def test_a_drain_loses_nothing_if_reopen_is_late(make_sandbox):
     sandbox = four_chart_pods(make_sandbox)
     documents, guard = ids(sandbox), Guard(sandbox)
@@ -68,7 +68,6 @@ def test_a_drain_loses_nothing_if_reopen_is_late(make_sandbox):
     assert_drained(sandbox, documents)
 
 
-@pytest.mark.slow
 @pytest.mark.in_ci
 @pytest.mark.parametrize("then", ["settle 3", "settle 4"], ids=["repeated", "taken back"])
 def test_a_scale_down_that_is_killed_at_the_restart_leaves_no_node_closed(then):
@@ -91,6 +90,5 @@ def test_a_scale_down_that_is_killed_at_the_restart_leaves_no_node_closed(then):
         actions.play(then)
 
 
-@pytest.mark.slow
 def test_a_remaining_node_restarts_closed_during_a_scale_down():
     SCALING.play("replicas=4 writes=1: at 40 restart 1; upgrade 3; settle 3")

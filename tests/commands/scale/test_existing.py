@@ -40,16 +40,17 @@ def test_check_lists_what_it_may_see(make_sandbox, name, sees_all):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(3, 5), (5, 3)])
-@pytest.mark.parametrize("option", ["--dry-run", "--dry-run --force-replicas", ""])
-def test_the_last_line_gives_the_commands(make_sandbox, old, new, option):
-    sandbox = of_helm(make_sandbox, old)
-    ended = run(sandbox, "scale", f"--replicas={new}", *option.split())
-    ended.expect(3 if option else 2, written=set())
-    before, upgrade, after = (command.split() for command in code(ended.last_line))
+def test_the_last_line_gives_the_commands(make_sandbox, old, new):
+    sandbox, words = of_helm(make_sandbox, old), ("scale", f"--replicas={new}")
+    commands = code(run(sandbox, *words).expect(2, written=set()).last_line)
+    for options in (["--dry-run"], ["--dry-run", "--force-replicas"]):
+        assert code(run(sandbox, *words, *options).expect(3, written=set()).last_line) == commands
+    before, upgrade, after = map(str.split, commands)
     assert upgrade == ["helm", "upgrade"]
-    assert run(sandbox, *before[1:]).code == 0
+    run(sandbox, *before[1:]).expect(0)
+    assert sandbox.replicas == old
     sandbox.scale(new)
-    assert run(sandbox, *after[1:]).code == 0
+    run(sandbox, *after[1:]).expect(0)
     assert run(sandbox, "check").problems == {}
     assert {request.method for request in sandbox.api.requests} == {"GET"}
     assert_readable(sandbox, {("orders", "first")})
@@ -68,7 +69,6 @@ def test_without_volumes_the_size_stays(make_sandbox, option, has_backups):
         pod["containers"][0]["volumeMounts"].append({"name": "backups", "mountPath": "/b"})
     sandbox.api.put(statefulset)
     for replicas in (3, 5):
-        ended = run(sandbox, "scale", f"--replicas={replicas}", option)
-        ended.expect(6, written=set())
+        ended = run(sandbox, "scale", f"--replicas={replicas}", option).expect(6, written=set())
         assert "has no persistent volumes" in ended.last_line
     assert run(sandbox, "scale", "--phase=before", "--replicas=4").code == 0

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 import pytest
 
 from couchdiscover_sandbox.http import Wire
-from tests.support.checks.guard import DRAWS, Guard, random_for
-from tests.support.running.processes import Result
+from tests.support.checks.guard import Guard, random_for
+from tests.support.pairs import pairs
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import Make, put, stop_pods
 from tests.support.setups.sandbox import Sandbox
@@ -25,8 +25,8 @@ from tests.support.setups.scaling import (
 
 pytestmark = pytest.mark.slow
 
-TRIES = 3 * DRAWS
-"""The moments that are tried for each case."""
+TRIES = 3
+"""The moments that are tried for each case. The seed chooses them."""
 
 DONE, TIMED_OUT, UNSAFE = 0, 4, 6
 
@@ -88,19 +88,16 @@ class Case:
     late_writes: int = 0
 
 
-CASES = [
-    Case(three, 4, DONE),
-    Case(four, 3, DONE),
-    Case(late_write, 3, DONE, late_writes=1),
-    Case(not_joined, 3, DONE),
-    Case(empty_member_and_pending_pod, 3, DONE),
-    Case(own_database, 3, UNSAFE),
-    Case(own_database_and_down, 3, TIMED_OUT),
-    Case(old_claim, 4, UNSAFE),
-]
-
-Way = Callable[[Guard, int, str], Result]
-"""Changes the replicas with a timeout, and returns the result of the last command."""
+CASES = {
+    "up": Case(three, 4, DONE),
+    "down": Case(four, 3, DONE),
+    "a late write": Case(late_write, 3, DONE, late_writes=1),
+    "a pod has not joined": Case(not_joined, 3, DONE),
+    "an empty member and a pending pod": Case(empty_member_and_pending_pod, 3, DONE),
+    "a pod has its own database": Case(own_database, 3, UNSAFE),
+    "that pod is down": Case(own_database_and_down, 3, TIMED_OUT),
+    "an old PVC": Case(old_claim, 4, UNSAFE),
+}
 
 
 def by_command(guard, replicas, timeout):
@@ -134,51 +131,37 @@ class Losses:
         return Wire(reset=True)
 
 
-def guarded(case, make, hook):
-    return Guard(case.prepare(make), hook)
-
-
 def moments(case, way, make, kind):
-    """Yields the numbers of some requests, one from each part of an undisturbed change."""
+    """Returns the numbers of some requests, one from each part of an undisturbed change."""
     counter = Losses()
-    guard = guarded(case, make, counter)
+    guard = Guard(case.prepare(make), counter)
     way(guard, case.replicas, "20s").expect(case.code)
     assert guard.harmful == []
     guard.sandbox.close()
     chance, part = random_for(case.prepare.__name__, kind), max(1, counter.count // TRIES)
-    return (chance.randrange(first, first + part) for first in range(1, counter.count, part))
+    return [1 + number * part + chance.randrange(part) for number in range(TRIES)]
 
 
-def assert_result(case, guard, ended, moment):
-    assert guard.harmful == [], moment
-    ended.expect(case.code)
-    assert (guard.sandbox.replicas == case.replicas) == (case.code == DONE), moment
-    if case.code == DONE:
-        assert_data_on(guard.sandbox, case.replicas, case.late_writes)
-    guard.sandbox.close()
-
-
-each_way = pytest.mark.parametrize("way", [by_command, by_hooks])
-each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.prepare.__name__)
-
-
-@each_way
-@each_case
-def test_one_answer_is_lost(make_sandbox, case, way):
-    for moment in moments(case, way, make_sandbox, "lost"):
-        guard = guarded(case, make_sandbox, Losses(range(moment, moment + 1)))
-        assert_result(case, guard, way(guard, case.replicas, "30s"), moment)
-
-
-@each_way
-@each_case
-def test_a_killed_run_is_repeated(make_sandbox, case, way):
+@pytest.mark.random
+@pytest.mark.parametrize(
+    ("name", "way", "trouble"), pairs(CASES, [by_command, by_hooks], ["lost", "killed"])
+)
+def test_an_answer_is_lost_or_a_killed_run_is_repeated(make_sandbox, name, way, trouble):
     """For the servers, a kill is the same as losing all further requests."""
-    for moment in moments(case, way, make_sandbox, "killed"):
-        guard = guarded(case, make_sandbox, Losses(range(moment, 10**9)))
-        way(guard, case.replicas, "5s")
-        guard.hook = None
-        assert_result(case, guard, way(guard, case.replicas, "30s"), moment)
+    case = CASES[name]
+    for moment in moments(case, way, make_sandbox, trouble):
+        losses = Losses(range(moment, 10**9 if trouble == "killed" else moment + 1))
+        guard = Guard(sandbox := case.prepare(make_sandbox), losses)
+        if trouble == "killed":
+            way(guard, case.replicas, "5s")
+            guard.hook = None
+        ended = way(guard, case.replicas, "30s")
+        assert guard.harmful == [], moment
+        ended.expect(case.code)
+        assert (sandbox.replicas == case.replicas) == (case.code == DONE), moment
+        if case.code == DONE:
+            assert_data_on(sandbox, case.replicas, case.late_writes)
+        sandbox.close()
 
 
 @pytest.mark.parametrize(

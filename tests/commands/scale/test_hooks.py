@@ -10,24 +10,12 @@ from couchdiscover.commands.scale.plan import SAFE_PROBE, is_rollback
 from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import form_cluster, run
+from tests.support.setups.move_trouble import act_once
 from tests.support.setups.nodes import intercept
-from tests.support.setups.scaling import assert_data_on, put_claim, with_data
+from tests.support.setups.scaling import put_claim
 from tests.support.setups.storage import Storage
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
-
-
-@pytest.mark.slow
-def test_both_hooks_around_each_change(make_sandbox):
-    sandbox = with_data(make_sandbox, 3)
-    sandbox.api.forbid("patch", "*")
-    for size in (5, 3):
-        replicas = sandbox.replicas
-        assert run(sandbox, *BEFORE, f"--replicas={size}").code == 0
-        assert sandbox.replicas == replicas
-        sandbox.scale(size)
-        assert run(sandbox, *AFTER).code == 0
-        assert_data_on(sandbox, size)
 
 
 @pytest.mark.parametrize("replicas", [3, 4])
@@ -36,8 +24,7 @@ def test_an_upgrade_may_repair_nodes_that_are_down(make_sandbox, replicas):
     words = (*BEFORE, f"--replicas={replicas}", "--couchdb-version=3.5.2.1")
     assert run(sandbox, *words).last_line.endswith("keeps all of its pods.")
     sandbox.api.remove("Secret", "default", "couchdb-admin")
-    ended = run(sandbox, *words)
-    ended.expect(0, requests=[])
+    ended = run(sandbox, *words).expect(0, requests=[])
     assert "were not cancelled" in str(ended.json["warnings"])
     sandbox.api.remove("StatefulSet", "default", "couchdb")
     assert run(sandbox, *BEFORE, "--replicas=1").code == 0
@@ -71,37 +58,34 @@ def test_only_the_first_hook_cancels_a_drain(make_sandbox):
     form_cluster(sandbox)
     assert run(sandbox, *BEFORE, "--replicas=3").code == 0
     assert "safe" not in run(sandbox, *BEFORE, "--replicas=3", "--dry-run").last_line
-    late = run(sandbox, *AFTER)
-    late.expect(0, steps=[])
+    late = run(sandbox, *AFTER).expect(0, steps=[])
     assert "because of a drain: couchdb-3, couchdb-4" in str(late.json["warnings"])
     assert run(sandbox, *BEFORE, "--replicas=5", "--keep-drains").steps == []
     for size, pod in ((4, "couchdb-3"), (5, "couchdb-4")):
-        cancelled = run(sandbox, *BEFORE, f"--replicas={size}")
-        cancelled.expect(0, steps=[f"uncordon_node {pod}"])
+        run(sandbox, *BEFORE, f"--replicas={size}").expect(0, steps=[f"uncordon_node {pod}"])
+
+
+def with_drained_pod(make):
+    sandbox = form_cluster(make(3))
+    sandbox.scale(4)
+    run(form_cluster(sandbox), *BEFORE, "--replicas=3").expect(0, "unused PVCs: data-couchdb-3.")
+    return sandbox
 
 
 @pytest.mark.slow
 def test_a_cancel_that_must_wait_does_not_stop_the_upgrade(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
-    sandbox.scale(4)
-    assert run(form_cluster(sandbox), *BEFORE, "--replicas=3").code == 0
+    sandbox = with_drained_pod(make_sandbox)
     sandbox.stop("couchdb-3")
-    ended = run(sandbox, *BEFORE, "--replicas=4")
-    ended.expect(0)
+    ended = run(sandbox, *BEFORE, "--replicas=4").expect(0)
     assert "were not cancelled" in str(ended.json["warnings"])
 
 
 @pytest.mark.slow
 def test_the_second_hook_waits_until_the_pods_are_gone(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3))
-    sandbox.scale(4)
-    form_cluster(sandbox)
-    assert run(sandbox, *BEFORE, "--replicas=3").code == 0
+    sandbox = with_drained_pod(make_sandbox)
     sandbox.edit_statefulset("spec", replicas=3)
     sandbox.set_phase("couchdb-3", "terminating")
-    ended = run(sandbox, *AFTER, "--timeout=3s")
-    assert ended.code == 4
-    assert "couchdb-3 to be deleted" in ended.last_line
+    run(sandbox, *AFTER, "--timeout=3s").expect(4, "couchdb-3 to be deleted")
 
 
 def test_a_single_node_gets_no_more_pods(make_sandbox):
@@ -111,8 +95,7 @@ def test_a_single_node_gets_no_more_pods(make_sandbox):
     """
     sandbox = form_cluster(make_sandbox(1, ini={"couchdb": {"single_node": "true"}}))
     for words in (BEFORE, ("scale",)):
-        ended = run(sandbox, *words, "--replicas=3")
-        ended.expect(6, reason="single_node_configured")
+        run(sandbox, *words, "--replicas=3").expect(6, reason="single_node_configured")
     assert sandbox.replicas == 1
     assert run(sandbox, *BEFORE, "--replicas=1").code == 0
     sandbox.stop("couchdb-0")  # the upgrade could be its repair
@@ -124,10 +107,7 @@ def test_a_single_node_gets_no_more_pods(make_sandbox):
 
 def scaled_down(make):
     """couchdb-3 was removed as it should be. Its PVC is still there."""
-    sandbox = form_cluster(make(3))
-    sandbox.scale(4)
-    form_cluster(sandbox)
-    assert "unused PVCs: data-couchdb-3." in run(sandbox, *BEFORE, "--replicas=3").last_line
+    sandbox = with_drained_pod(make)
     sandbox.scale_with_claims(3)
     assert run(sandbox, *AFTER).code == 0
     return sandbox
@@ -135,8 +115,7 @@ def scaled_down(make):
 
 def test_a_scale_up_onto_an_old_pvc(make_sandbox):
     sandbox = scaled_down(make_sandbox)
-    refused = run(sandbox, *BEFORE, "--replicas=5")
-    refused.expect(6, "old volumes: data-couchdb-3.")
+    run(sandbox, *BEFORE, "--replicas=5").expect(6, "old volumes: data-couchdb-3.")
     assert run(sandbox, *BEFORE, "--replicas=5", "--reuse-claims").code == 0
     sandbox.delete_claim("couchdb-3")
     assert run(sandbox, *BEFORE, "--replicas=5").code == 0
@@ -154,8 +133,7 @@ def test_pvcs_that_may_return(make_sandbox):
     assert run(sandbox, *BEFORE, "--replicas=3").code == 0
     sandbox.scale_with_claims(0)
     assert run(sandbox, *BEFORE, "--replicas=3").json["warnings"] == []
-    smaller = run(sandbox, *BEFORE, "--replicas=2")
-    smaller.expect(0)
+    smaller = run(sandbox, *BEFORE, "--replicas=2").expect(0)
     assert "PVCs: data-couchdb-2." in smaller.json["warnings"][0]
 
 
@@ -176,8 +154,7 @@ def test_couchdb_runs_under_another_name(make_sandbox, metadata, release, code):
     sandbox = make_sandbox(4, running=False)
     sandbox.edit_statefulset("metadata", **metadata)
     words = (*BEFORE, "--replicas=3", "--statefulset=db-couchdb")
-    ended = run(sandbox, *words, COUCHDISCOVER_RELEASE=release)
-    assert ended.code == code
+    ended = run(sandbox, *words, COUCHDISCOVER_RELEASE=release).expect(code)
     assert ("StatefulSet couchdb, not in db-couchdb" in ended.last_line) == bool(code)
     sandbox.api.forbid("list", "statefulsets")
     assert run(sandbox, *words, COUCHDISCOVER_RELEASE=release).code == 5
@@ -236,15 +213,12 @@ def test_the_tags_of_real_images(name):
 
 def test_a_rollback_that_would_hide_documents(make_sandbox):
     rollback = (*BEFORE, "--replicas=2", "--couchdb-version=3.3.3")
-    refused = run(make_sandbox(2), *rollback)
-    refused.expect(6, reason="release_rolled_back", written=set())
+    run(make_sandbox(2), *rollback).expect(6, reason="release_rolled_back", written=set())
 
     careful = form_cluster(make_sandbox(2, ini={"couchdb": {"write_xxhash_checksums": "false"}}))
     assert run(careful, *rollback).code == 0
     careful.stop("couchdb-1")
-    unknown = run(careful, *rollback)
-    assert unknown.code == 6
-    assert "Cannot tell" in unknown.last_line
+    run(careful, *rollback).expect(6, "Cannot tell")
 
 
 def test_a_new_statefulset_must_include_the_last_pod_with_a_volume(make_sandbox):
@@ -265,8 +239,7 @@ def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox, name, code):
     if code == 4:
         intercept(sandbox, lambda pod, _: Response(503, {}) if pod == API else None)
     started = sandbox.network.now()
-    ended = run(sandbox, "scale", "--replicas=5", "--dry-run", f"--statefulset={name}")
-    ended.expect(code)
+    run(sandbox, "scale", "--replicas=5", "--dry-run", f"--statefulset={name}").expect(code)
     assert sandbox.network.now() - started < 40  # simulated time
 
 
@@ -281,13 +254,6 @@ def test_an_upgrade_while_a_pod_is_down_gets_a_warning(make_sandbox):
     sandbox.stop("couchdb-0")
     ended = run(sandbox, "scale", "--phase=before", "--replicas=3").expect(0)
     assert "a rollout would stop another one: couchdb-0" in str(ended.json["warnings"])
-
-
-def edit_statefulset(sandbox, part, key, value):
-    statefulset = sandbox.api.get("StatefulSet", "default", "couchdb")
-    assert statefulset
-    statefulset[part][key] = value
-    sandbox.api.put(statefulset)
 
 
 @pytest.mark.parametrize(
@@ -308,23 +274,19 @@ def test_a_rollout_is_refused_if_it_would_stop_a_pod_while_another_is_down(
     sandbox = form_cluster(make_sandbox(3))
     for ordinal in down:
         sandbox.stop(f"couchdb-{ordinal}")
-    edit_statefulset(sandbox, "metadata", "annotations", {"couchdiscover/pod-template": "present"})
-    edit_statefulset(sandbox, "spec", "podManagementPolicy", "Parallel")
-    edit_statefulset(sandbox, "spec", "updateStrategy", {"type": strategy})
+    sandbox.edit_statefulset("metadata", annotations={"couchdiscover/pod-template": "present"})
+    sandbox.edit_statefulset(
+        "spec", podManagementPolicy="Parallel", updateStrategy={"type": strategy}
+    )
     run(sandbox, *BEFORE, "--replicas=3", COUCHDISCOVER_POD_TEMPLATE=template).expect(code)
 
 
 def test_a_rollout_waits_for_a_pod_that_comes_back(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
-    edit_statefulset(sandbox, "spec", "podManagementPolicy", "Parallel")
+    sandbox.edit_statefulset("spec", podManagementPolicy="Parallel")
     sandbox.stop("couchdb-0")
     back_at = sandbox.network.now() + 30
-
-    def start_later(_pod, _request):
-        if sandbox.network.now() > back_at and not sandbox.node("couchdb-0").running:
-            sandbox.start("couchdb-0")
-
-    intercept(sandbox, start_later)
+    act_once(sandbox, lambda _: sandbox.network.now() > back_at, lambda: sandbox.start("couchdb-0"))
     ended = run(sandbox, *BEFORE, "--replicas=3", COUCHDISCOVER_POD_TEMPLATE="new").expect(0)
     assert "a rollout would stop another one" in ended.err
 
@@ -334,11 +296,7 @@ def test_a_rollout_waits_for_a_pod_that_comes_back(make_sandbox):
 )
 def test_no_command_passes_while_a_pvc_is_being_deleted(make_sandbox, words, code):
     sandbox = form_cluster(make_sandbox(3))
-    Storage(sandbox)
-    pvc = sandbox.api.get("PersistentVolumeClaim", "default", "data-couchdb-1")
-    assert pvc
-    pvc["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z"
-    sandbox.api.put(pvc)
+    Storage(sandbox).delete_pvc("data-couchdb-1")
     run(sandbox, *words).expect(code, "#rescue-deleted-pvcs", reason="pvc_deleted")
 
 

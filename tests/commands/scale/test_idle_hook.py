@@ -9,9 +9,15 @@ import pytest
 from tests.support.checks.guard import run_and_kill
 from tests.support.running.many_databases import add_databases
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.move_trouble import dies_when_copies_are_named
+from tests.support.setups.move_trouble import interrupt_when_named
 from tests.support.setups.nodes import ask, put
-from tests.support.setups.scaling import add_data, assert_data_on, fail_a_split, with_data
+from tests.support.setups.scaling import (
+    add_data,
+    assert_data_on,
+    edit_member,
+    fail_a_split,
+    with_data,
+)
 from tests.support.setups.situations import configure, pass_time
 
 AFTER = ("scale", "--phase=after")
@@ -73,25 +79,17 @@ def test_it_finishes_a_killed_move_after_which_each_node_has_each_range(make_san
     sandbox = form_cluster(make_sandbox(2, ini={"cluster": {"n": "3"}}))
     add_data(sandbox)
     sandbox.scale(3)
-    dies_when_copies_are_named(form_cluster(sandbox))
-    run(sandbox, *AFTER, "--timeout=20s").expect(4)
-    sandbox.intercept = None
+    interrupt_when_named(form_cluster(sandbox), *AFTER, timeout="20s")
     assert "moves_unfinished" in run(sandbox, "check").problems
     run(sandbox, *AFTER).expect(0)
     assert "moves_unfinished" not in run(sandbox, "check").expect(0).problems
     assert_data_on(sandbox, 3)
 
 
-def cordon(sandbox, pod):
-    path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
-    put(sandbox, "couchdb-0", path, ask(sandbox, "couchdb-0", path) | {"decom": True})
-    pass_time(sandbox)
-
-
 def test_a_drain_is_cancelled(make_sandbox):
     """The last hook leaves the cancellation to the first hook. Plain ``scale`` does both."""
     sandbox = with_data(make_sandbox, 3)
-    cordon(sandbox, "couchdb-2")
+    edit_member(sandbox, "couchdb-2", decom=True)
     assert "because of a drain" in str(run(sandbox, *AFTER).expect(0, steps=[]).json["warnings"])
     run(sandbox, "scale", "--replicas=3").expect(0, steps=["uncordon_node couchdb-2"])
     assert "because of a drain" not in str(run(sandbox, *AFTER).expect(0).json["warnings"])

@@ -13,7 +13,7 @@ from tests.support.running.runs import run
 from tests.support.setups.nodes import intercept
 from tests.support.setups.scaling import with_data
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 
 CONFLICTS, SINGLE_READS, SECONDS_PER_READ = 150, 5, 2
 SCALE_DOWN = "scale", "--replicas=3", "--timeout=2m"

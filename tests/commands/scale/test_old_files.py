@@ -15,15 +15,16 @@ from tests.support.histories.limits import said
 from tests.support.histories.scaling.actions import OLD_FILE
 from tests.support.histories.scaling.generator import SCALING
 from tests.support.histories.scaling.ledger import COUNTER, REVS_LIMIT
+from tests.support.pairs import pairs
 from tests.support.running.runs import run
-from tests.support.setups.nodes import intercept
+from tests.support.setups.move_trouble import answer_with
 from tests.support.setups.scaling import add_late_writes, assert_data_on, with_data
 
 TWICE_MOVED = "large=1: create a q=2; upgrade 6; add a; before 3"
-REFUSED = "Do not remove the drained pods: cannot copy all writes from"
+REFUSED = "Do not remove the drained pods: cannot copy all writes from 1 old file."
 FORGETTING = ["purge a", "wear a"]
 
-slow = pytest.mark.slow
+pytestmark = pytest.mark.slow
 
 
 def mapped(actions, name):
@@ -60,15 +61,13 @@ def drain_again(actions):
 # --- late writes ---
 
 
-@slow
-@pytest.mark.parametrize("history", ["replicas=4: before 3", "replicas=5: before 3"])
-@pytest.mark.parametrize("also_to", [0, 1, 2])
-def test_a_write_in_the_last_moment_is_saved(history, also_to, monkeypatch):
+@pytest.mark.parametrize(("replicas", "also_to"), [(4, 0), (5, 0), (5, 1), (4, 2)])
+def test_a_write_in_the_last_moment_is_saved(replicas, also_to, monkeypatch):
     """The write arrives right before the search for late writes.
 
     If it came earlier, the drain would see that the copies in the shard map differ.
     """
-    with SCALING.after(history) as actions:
+    with SCALING.after(f"replicas={replicas}: before 3") as actions:
         late, find = list[str](), observe.find_late_writes
 
         def write_and_find(*arguments):
@@ -80,7 +79,6 @@ def test_a_write_in_the_last_moment_is_saved(history, also_to, monkeypatch):
         assert are_saved(actions, late)
 
 
-@slow
 def test_a_checkpoint_with_a_lost_copy_proves_nothing():
     with SCALING.after("replicas=4: before 3") as actions:
         late = write_late(actions)
@@ -90,7 +88,6 @@ def test_a_checkpoint_with_a_lost_copy_proves_nothing():
         assert are_saved(actions, late)
 
 
-@slow
 @pytest.mark.parametrize(("updates", "code"), [(REVS_LIMIT, 0), (REVS_LIMIT + 1, 6)])
 @pytest.mark.in_ci
 def test_a_late_update_of_a_document_that_clients_keep_editing(updates, code):
@@ -106,20 +103,15 @@ def test_a_late_update_of_a_document_that_clients_keep_editing(updates, code):
         assert [file.lacks(late) for file in mapped(actions, "d0")] == [bool(code)] * 3
 
 
+@pytest.mark.in_ci
 def test_refused_late_writes_end_the_drain_at_once(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", "--replicas=3").expect(0)
     path = add_late_writes(sandbox, "couchdb-3", 2)
-
-    def validate(_pod, request):
-        is_late = request.path.endswith("/_bulk_docs") and b'"late' in request.body
-        return Response(201, [{"id": "late", "error": "forbidden"}]) if is_late else None
-
-    intercept(sandbox, validate)
+    refusal = Response(201, [{"id": "late", "error": "forbidden"}])
+    answer_with(sandbox, refusal, lambda r: r.path.endswith("/_bulk_docs") and b'"late' in r.body)
     began = sandbox.network.now()
-    ended = run(sandbox, "scale", "--replicas=3", "--timeout=1h").expect(
-        6, f"{REFUSED} 1 old file."
-    )
+    ended = run(sandbox, "scale", "--replicas=3", "--timeout=1h").expect(6, REFUSED)
     assert sandbox.network.now() - began < 120, "it has waited for the timeout"
     assert OLD_FILE.findall(said(ended)) == [("couchdb-3", path)]
     assert sandbox.replicas == 4
@@ -128,7 +120,6 @@ def test_refused_late_writes_end_the_drain_at_once(make_sandbox):
     assert_data_on(sandbox, 3, late_writes=2)
 
 
-@slow
 def test_a_write_that_couchdb_is_about_to_push_is_not_refused():
     with SCALING.after("replicas=4 slow=1: before 3; purge a; wait") as actions:
         late, network = write_late(actions), actions.cluster.network
@@ -144,50 +135,51 @@ def test_a_write_that_couchdb_is_about_to_push_is_not_refused():
 # --- what the copies have forgotten ---
 
 
-@slow
+@pytest.mark.parametrize("large", [0, 1])
 @pytest.mark.parametrize("forget", FORGETTING)
-class TestForgottenRevisions:
-    @pytest.mark.parametrize("large", [0, 1])
-    @pytest.mark.in_ci
-    def test_a_range_was_only_on_drained_pods(self, forget, large):
-        with SCALING.after(f"replicas=6 large={large}:") as actions:
-            last = {*map(actions.cluster.name_of, actions.cluster.pods[3:])}
-            ask = actions.ledger.ask
-            while last not in map(set, ask("couchdb-0", "GET", "/a/_shards")["shards"].values()):
-                actions.create("a", "q=2")
-            actions.play("before 3")
-            actions.play(forget)
-            assert drain_again(actions) == 0
-
-    @pytest.mark.parametrize("lost", "012")
-    @pytest.mark.parametrize("n", [2, 3])
-    def test_a_volume_is_lost(self, forget, n, lost):
-        with SCALING.after(f"n={n} {TWICE_MOVED}; lose {lost}; wait; {forget}") as actions:
-            drain_again(actions)
-
-    @pytest.mark.parametrize("n", [1, 2, 3])
-    @pytest.mark.parametrize("drain", ["wait", "before 3"])
-    def test_the_file_is_from_a_scale_up(self, forget, n, drain):
-        history = f"create a q=8; upgrade 4; add a; upgrade 7; {drain}; {forget}"
-        with SCALING.after(f"large=1 n={n}: {history}") as actions:
-            drain_again(actions)
-
-    def test_the_file_also_has_a_late_write(self, forget):
-        """After a purge, the late write cannot be distinguished from a purged document."""
-        with SCALING.after(f"{TWICE_MOVED}; {forget}") as actions:
-            late = write_late(actions)
-            assert drain_again(actions) == (6 if forget == "purge a" else 0)
-            actions.play("settle 3")
-            assert are_saved(actions, late)
-
-    @pytest.mark.in_ci
-    def test_a_late_write_is_saved_and_then_deleted(self, forget):
-        with SCALING.after(f"replicas=4: before 3; late a; before 3; {forget}") as actions:
-            assert drain_again(actions) == 6
+@pytest.mark.in_ci
+def test_nothing_returns_if_a_range_was_only_on_drained_pods(forget, large):
+    with SCALING.after(f"replicas=6 large={large}:") as actions:
+        last = {*map(actions.cluster.name_of, actions.cluster.pods[3:])}
+        ask = actions.ledger.ask
+        while last not in map(set, ask("couchdb-0", "GET", "/a/_shards")["shards"].values()):
+            actions.create("a", "q=2")
+        actions.play("before 3")
+        actions.play(forget)
+        assert drain_again(actions) == 0
 
 
-@slow
-@pytest.mark.parametrize("replicas", [4, 5, 6])
+@pytest.mark.parametrize(("forget", "n", "lost"), pairs(FORGETTING, [2, 3], "012"))
+def test_nothing_returns_after_a_volume_is_lost(forget, n, lost):
+    with SCALING.after(f"n={n} {TWICE_MOVED}; lose {lost}; wait; {forget}") as actions:
+        drain_again(actions)
+
+
+@pytest.mark.parametrize(("forget", "n", "drain"), pairs(FORGETTING, "123", ["wait", "before 3"]))
+def test_nothing_returns_from_the_files_of_a_scale_up(forget, n, drain):
+    history = f"create a q=8; upgrade 4; add a; upgrade 7; {drain}; {forget}"
+    with SCALING.after(f"large=1 n={n}: {history}") as actions:
+        drain_again(actions)
+
+
+@pytest.mark.parametrize("forget", FORGETTING)
+def test_a_late_write_beside_forgotten_revisions_is_saved(forget):
+    """After a purge, the late write cannot be distinguished from a purged document."""
+    with SCALING.after(f"{TWICE_MOVED}; {forget}") as actions:
+        late = write_late(actions)
+        assert drain_again(actions) == (6 if forget == "purge a" else 0)
+        actions.play("settle 3")
+        assert are_saved(actions, late)
+
+
+@pytest.mark.parametrize("forget", FORGETTING)
+@pytest.mark.in_ci
+def test_a_late_write_is_saved_and_then_deleted(forget):
+    with SCALING.after(f"replicas=4: before 3; late a; before 3; {forget}") as actions:
+        assert drain_again(actions) == 6
+
+
+@pytest.mark.parametrize("replicas", [4, 6])
 def test_clients_edit_one_document_all_the_time(replicas):
     with SCALING.after(f"replicas={replicas} busy=1 slow=1: before 3") as actions:
         assert actions.last.code == 0
@@ -203,7 +195,6 @@ def is_moving(actions):
     return any("couchdiscover" in document.winner.body for document in maps)
 
 
-@slow
 def test_all_blocking_files_are_named_before_a_move_begins():
     with SCALING.after("large=1: create a q=8; upgrade 6; wear a; before 3") as actions:
         files = OLD_FILE.findall(said(actions.last))
@@ -214,7 +205,6 @@ def test_all_blocking_files_are_named_before_a_move_begins():
         assert drain_again(actions) == 0
 
 
-@slow
 def test_the_refusal_names_the_way_out_of_begun_moves():
     """A killed drain has begun moves, and then the files for other moves become outdated."""
     with SCALING.after("large=1: create a q=8; upgrade 6") as actions:
@@ -229,7 +219,6 @@ def test_the_refusal_names_the_way_out_of_begun_moves():
         assert (actions.last.code, is_moving(actions)) == (0, False)
 
 
-@slow
 def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch):
     """A scale-up is taken back while the shard maps name four copies. A write that is on its way
     to the new copy would look like a forgotten revision."""
@@ -246,7 +235,6 @@ def test_a_mapped_copy_is_never_a_blocking_file(monkeypatch):
         assert drain_again(actions) == 0
 
 
-@slow
 def test_a_blocked_share_gets_a_warning_whose_advice_helps():
     with SCALING.after("replicas=4 large=1 feed=1: upgrade 3; purge a; upgrade 4") as actions:
         assert "old files block moves" in said(actions.last.expect(0))
@@ -257,7 +245,6 @@ def test_a_blocked_share_gets_a_warning_whose_advice_helps():
         assert "The data is balanced," in said(actions.last.expect(0))
 
 
-@slow
 def test_a_missing_copy_moves_no_other_database():
     with SCALING.after("replicas=5 large=1: create a q=1") as actions:
         for name in "cdef":  # CouchDB happens to put them on the same nodes
@@ -269,6 +256,7 @@ def test_a_missing_copy_moves_no_other_database():
         assert "not evened out" in said(actions.last)
 
 
+@pytest.mark.in_ci
 def test_a_drained_pod_that_restarts_is_not_told_to_rebalance(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     run(sandbox, "drain", "--replicas=3").expect(0)

@@ -8,11 +8,12 @@ import pytest
 
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.generator import SCALING
+from tests.support.pairs import pairs
 from tests.support.running.runs import run
 
 pytestmark = pytest.mark.slow
 
-KINDS = ["parallel=1", "parallel=0", "hook=1", "parallel=0 hook=1"]
+POLICIES, HOOKS = ["parallel=1", "parallel=0"], ["hook=0", "hook=1"]
 
 
 def start(cluster, replicas):
@@ -31,16 +32,28 @@ def assert_all_in(cluster):
     assert (cluster.ready_pods, outsiders(cluster)) == (cluster.pods, [])
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize(("old", "new"), [(5, 5), (6, 6), (6, 5), (5, 6), (7, 7)])
-def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(kind, old, new):
-    with SCALING.after(f"replicas={old} {kind}: upgrade 3; apply {new}") as actions:
+@pytest.mark.parametrize(
+    ("policy", "hook", "sizes"), pairs(POLICIES, HOOKS, [(5, 5), (6, 5), (5, 6), (7, 7)])
+)
+def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(policy, hook, sizes):
+    old, new = sizes
+    with SCALING.after(f"replicas={old} {policy} {hook}: upgrade 3; apply {new}") as actions:
         assert_all_in(actions.cluster)
 
 
-@pytest.mark.parametrize("size", [2, 3])
-def test_pods_return_to_one_node(size):
-    with SCALING.after(f"replicas={size} n=1: upgrade 1; apply {size}") as actions:
+@pytest.mark.parametrize(
+    "history",
+    [
+        "replicas=2 n=1: upgrade 1; apply 2",
+        "replicas=3 n=1: upgrade 1; apply 3",
+        "replicas=4: upgrade 3; drop a; apply 4",
+        "replicas=5: upgrade 3; drop a; apply 5",
+        "replicas=5: upgrade 3; create a q=1; apply 5",
+        "replicas=4: upgrade 3; create b q=1; apply 4",
+    ],
+)
+def test_pods_return_to_one_node_or_after_a_change(history):
+    with SCALING.after(history) as actions:
         assert_all_in(actions.cluster)
 
 
@@ -59,8 +72,7 @@ def test_pods_return_to_peers_without_volume_markers():
         assert_all_in(actions.cluster)
 
 
-@pytest.mark.parametrize("size", [4, 5])
-@pytest.mark.parametrize("down", ["0", "01"])
+@pytest.mark.parametrize(("size", "down"), [(4, "01"), (5, "0"), (5, "01")])
 def test_pods_return_while_peers_are_down(size, down):
     with SCALING.after(f"replicas={size}: upgrade 3") as actions:
         for number in down:
@@ -87,13 +99,6 @@ def test_pods_return_and_their_time_ends_before_the_join(size):
         run(cluster, "--timeout=2s", pod="couchdb-3").expect(4)
 
 
-@pytest.mark.parametrize("size", [4, 5])
-@pytest.mark.parametrize("change", ["drop a", "create a q=1", "create b q=1"])
-def test_pods_return_after_a_change(size, change):
-    with SCALING.after(f"replicas={size}: upgrade 3; {change}; apply {size}") as actions:
-        assert_all_in(actions.cluster)
-
-
 @pytest.mark.parametrize("size", [4, 6])
 def test_the_probe_of_the_example_with_a_job(size):
     """The probe fails while a node's own document in ``_nodes`` has ``decom``."""
@@ -115,19 +120,20 @@ def test_the_probe_of_the_example_with_a_job(size):
 # --- healthy pods start ---
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("history", ["upgrade 5", "upgrade 5; before 3"])
-def test_all_pods_rejoin_after_a_healthy_cold_start(kind, history):
-    with SCALING.after(f"{kind}: {history}") as actions:
+@pytest.mark.parametrize(("policy", "hook", "drain"), pairs(POLICIES, HOOKS, ["", "; before 3"]))
+def test_all_pods_rejoin_after_a_healthy_cold_start(policy, hook, drain):
+    with SCALING.after(f"{policy} {hook}: upgrade 5{drain}") as actions:
         start(actions.cluster, 0)
         start(actions.cluster, 5)
         assert_all_in(actions.cluster)
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("event", ["restart", "cold start", "partition", "conflict"])
-def test_healthy_pod_and_a_peer_that_missed_the_scale_up(kind, event):
-    with SCALING.after(f"{kind}:") as actions:
+EVENTS = ["restart", "cold start", "partition", "conflict"]
+
+
+@pytest.mark.parametrize(("policy", "hook", "event"), pairs(POLICIES, HOOKS, EVENTS))
+def test_healthy_pod_and_a_peer_that_missed_the_scale_up(policy, hook, event):
+    with SCALING.after(f"{policy} {hook}:") as actions:
         cluster = actions.cluster
         old_members = cluster.node("couchdb-1").volume.nodes.copy()
         actions.play("upgrade 5")

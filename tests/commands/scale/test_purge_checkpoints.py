@@ -17,8 +17,19 @@ from tests.support.pages.blocks import block_of
 from tests.support.pages.remedies import REPAIRS, Operator, filled_in
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod
-from tests.support.setups.move_trouble import dies_when_copies_are_named
-from tests.support.setups.nodes import DEAD, DOCUMENTS, Make, ask, intercept, put
+from tests.support.setups.move_trouble import (
+    answer_with,
+    interrupt_when_named,
+)
+from tests.support.setups.nodes import (
+    DEAD,
+    DOCUMENTS,
+    ask,
+    intercept,
+    put,
+    remove_member,
+    send_request,
+)
 from tests.support.setups.scaling import with_data
 
 FIRST, DRAINED = "couchdb-0", "couchdb-3"
@@ -79,18 +90,20 @@ def kill_after(sandbox, requests):
         if requests <= 0:
             return Wire(reset=True)
         requests -= is_about_checkpoints(request)
-        answer: Response | Wire = proceed()
-        return answer
+        return proceed()
 
     return Guard(sandbox, drop)
 
 
+@pytest.mark.in_ci
 @slow
-def test_run_deletes_only_the_checkpoints_of_the_drained_node(make_sandbox):
+def test_run_deletes_only_the_checkpoints_of_the_drained_node_and_check_reports_none(make_sandbox):
     sandbox, name = after_a_drain(make_sandbox)
     others = {target: count for target, count in targets(sandbox).items() if target != name}
+    assert PROBLEM not in run(sandbox, "check").problems
     guard = Guard(sandbox)
     run(sandbox, "run").expect(0)
+    assert PROBLEM not in run(sandbox, "check").expect(0).problems
     assert name not in sandbox.node(FIRST).members
     assert (targets(sandbox), guard.harmful) == (others, [])
 
@@ -107,36 +120,23 @@ def test_check_reports_a_checkpoint_of_a_former_node_in_a_single_copy(make_sandb
     assert (problem["reason"], problem["subjects"]) == (PROBLEM, ["orders"])
 
 
-def test_check_does_not_report_a_drained_node_before_or_after_its_removal(make_sandbox):
-    sandbox, _ = after_a_drain(make_sandbox)
-    assert PROBLEM not in run(sandbox, "check").problems
-    run(sandbox, "run").expect(0)
-    assert PROBLEM not in run(sandbox, "check").expect(0).problems
-
-
+@pytest.mark.slow
+@pytest.mark.in_ci
 def test_check_does_not_report_the_checkpoints_of_an_unfinished_move(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     purge_in_each_range(sandbox)
-    dies_when_copies_are_named(sandbox)
-    assert run(sandbox, "drain", "--replicas=3", "--timeout=30s").code != 0
-    sandbox.intercept = None
-    assert run(sandbox, "check").problems.keys() & {PROBLEM, "moves_unfinished"} == {
-        "moves_unfinished"
-    }
+    interrupt_when_named(sandbox, "drain", "--replicas=3")
+    problems = run(sandbox, "check").problems
+    assert problems.keys() & {PROBLEM, "moves_unfinished"} == {"moves_unfinished"}
 
 
-def test_check_does_not_report_renamed_nodes_before_or_after_adopt(make_sandbox):
-    """Their checkpoints must be renamed, so the advice to delete them would do harm."""
-    sandbox = after_a_rename(make_sandbox)
-    assert PROBLEM not in run(sandbox, "check").problems
-    run(sandbox, "adopt").expect(0)
-    assert PROBLEM not in run(sandbox, "check").expect(0).problems
-
-
-def test_adopt_keeps_the_checkpoints_under_the_new_names(make_sandbox):
+def test_adopt_keeps_the_checkpoints_under_the_new_names_and_check_reports_none(make_sandbox):
+    """They must be renamed, so the advice to delete them would do harm."""
     sandbox = after_a_rename(make_sandbox)
     before = targets(sandbox)
+    assert PROBLEM not in run(sandbox, "check").problems
     ended = run(sandbox, "adopt").expect(0)
+    assert PROBLEM not in run(sandbox, "check").expect(0).problems
     assert targets(sandbox) == {
         name.replace(".default.", ".restored."): count for name, count in before.items()
     }
@@ -148,8 +148,7 @@ def test_adopt_corrects_names_that_somebody_has_removed_by_hand(make_sandbox):
     sandbox = after_a_rename(make_sandbox)
     for pod in sandbox.pods:
         for name in sandbox.node(pod).members - {sandbox.nodes[pod].name}:
-            path = f"/_node/_local/_nodes/{name}"
-            ask(sandbox, pod, f"{path}?rev={ask(sandbox, pod, path)['_rev']}", "DELETE")
+            remove_member(sandbox, pod, name)
     assert PROBLEM not in run(sandbox, "check").problems
     run(sandbox, "adopt").expect(0)
     assert set() < targets(sandbox).keys() <= sandbox.node(FIRST).members
@@ -157,9 +156,7 @@ def test_adopt_corrects_names_that_somebody_has_removed_by_hand(make_sandbox):
 
 @slow
 @pytest.mark.parametrize("command", ["run", "adopt"])
-def test_a_killed_command_leaves_no_checkpoint_when_it_is_repeated(
-    make_sandbox: Make, command: str
-) -> None:
+def test_a_killed_command_leaves_no_checkpoint_when_it_is_repeated(make_sandbox, command):
     """Each attempt is killed one request later than the previous one, until an attempt succeeds."""
     sandbox = after_a_drain(make_sandbox)[0] if command == "run" else after_a_rename(make_sandbox)
     for requests in range(1, 200):
@@ -234,7 +231,7 @@ def test_a_drained_node_stays_a_member_if_a_file_cannot_be_corrected(make_sandbo
 def test_a_pod_becomes_ready_and_leaves_the_drained_node_to_a_job(make_sandbox, is_lost):
     sandbox, name = after_a_drain(make_sandbox)
     sandbox.replace("couchdb-1", data=not is_lost)
-    intercept(sandbox, lambda _, r: Wire(reset=True) if is_about_checkpoints(r) else None)
+    answer_with(sandbox, Wire(reset=True), is_about_checkpoints)
     run(sandbox, "run", "--ensure-db=new", pod="couchdb-1").expect(0, "is a member")
     assert name in sandbox.node(FIRST).members
     assert sandbox.node(FIRST).map_of("new")
@@ -280,48 +277,29 @@ def list_checkpoints(operator, pod=FIRST):
 
 
 @slow
-def test_the_commands_of_the_page_end_the_warning(newest_or_real, tmp_path):
-    sandbox = form_cluster(newest_or_real(2))
-    put(sandbox, FIRST, "/orders?q=1")
-    put(sandbox, FIRST, "/orders/document", {})  # `check` reads no checkpoints in a blank file
-    for pod, path in paths_by_pod(sandbox, "orders"):
-        # CouchDB 3.5.2 itself deletes a checkpoint whose ID begins with another file's UUID.
-        checkpoint = f"_local/purge-mem3-{ask(sandbox, pod, path)['uuid']}-{'1' * 32}"
-        put(sandbox, pod, f"{path}/{checkpoint}", {"target": DEAD, "purge_seq": 0})
-    assert PROBLEM in run(sandbox, "check").problems
-    operator = Operator(sandbox, tmp_path)
-    list_checkpoints(operator)
-    operator.paste(DELETE)
-    assert PROBLEM not in run(sandbox, "check").problems
-
-
-@slow
 @pytest.mark.runs(PAGE, LIST, DELETE)
 @pytest.mark.usefixtures("each_shell")
-def test_the_commands_of_the_page_delete_only_the_checkpoints_of_a_former_node(
-    newest_or_real, tmp_path
-):
+def test_the_page_deletes_only_the_checkpoints_of_a_former_node(newest_or_real, tmp_path):
     sandbox = form_cluster(newest_or_real(2))
     put(sandbox, FIRST, "/a%2Fb?q=1")
-    files = dict(paths_by_pod(sandbox, "a/b"))
-    former, member = (f"_local/purge-mem3-{'0' * 32}-{digit * 32}" for digit in "12")
-
-    def local_ids(pod):
-        return {row["id"] for row in ask(sandbox, pod, f"{files[pod]}/_local_docs")["rows"]}
-
-    for pod, path in files.items():
-        put(sandbox, pod, f"{path}/{former}", {"target": DEAD, "purge_seq": 0})
-        put(sandbox, pod, f"{path}/{member}", {"target": sandbox.nodes[FIRST].name, "purge_seq": 0})
-        put(sandbox, pod, f"{path}/_local/of-a-client", {"target": DEAD})
+    put(sandbox, FIRST, "/a%2Fb/document", {})  # `check` reads no checkpoints in a blank file
+    formers, others = [], []
+    for pod, path in paths_by_pod(sandbox, "a/b"):
+        # CouchDB 3.5.2 itself deletes a checkpoint whose ID begins with another file's UUID.
+        own = f"{path}/_local/purge-mem3-{ask(sandbox, pod, path)['uuid']}"
+        former, member, client = f"{own}-{'1' * 32}", f"{own}-{'2' * 32}", f"{path}/_local/client"
+        for url, target in ((former, DEAD), (member, sandbox.nodes[FIRST].name), (client, DEAD)):
+            put(sandbox, pod, url, {"target": target, "purge_seq": 0})
+        formers.append((pod, former))
+        others += [(pod, member), (pod, client)]
+    assert PROBLEM in run(sandbox, "check").problems
 
     operator = Operator(sandbox, tmp_path)
     assert list_checkpoints(operator, "mistyped") == [], "unknown members are not former members"
     assert operator.paste(DELETE) == []
     assert list_checkpoints(operator) == [DEAD, DEAD]
     operator.paste(DELETE)
+
     assert list_checkpoints(operator) == []
-    for pod in files:
-        assert local_ids(pod) & {former, member, "_local/of-a-client"} == {
-            member,
-            "_local/of-a-client",
-        }
+    assert PROBLEM not in run(sandbox, "check").problems
+    assert [each for each in formers + others if send_request(sandbox, *each).ok] == others

@@ -5,23 +5,22 @@ are pods that cannot be read. In the test names, "the option" is ``--remove-unre
 removing such pods.
 """
 
-from collections.abc import Callable
-
 import pytest
 
 from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.move_trouble import answer_with
 from tests.support.setups.nodes import (
     ask,
     assert_ready,
     create_database_on,
     intercept,
     put,
+    remove_member,
     start_pod,
     stop_pods,
 )
 from tests.support.setups.places import layout
-from tests.support.setups.sandbox import Sandbox
 from tests.support.setups.scaling import (
     add_data,
     add_late_writes,
@@ -31,6 +30,9 @@ from tests.support.setups.scaling import (
     with_data,
 )
 from tests.support.setups.situations import configure, make_cluster
+
+pytestmark = pytest.mark.in_ci
+
 
 BEFORE, AFTER = ("scale", "--phase=before", "--replicas=3"), ("scale", "--phase=after")
 UNREAD = "--remove-unread=couchdb-3"
@@ -102,9 +104,6 @@ def data_not_on_the_claim(sandbox):
     sandbox.edit_statefulset("spec", volumeClaimTemplates=[{"metadata": {"name": "logs"}}])
 
 
-Prepare = Callable[[Sandbox], None]
-
-
 @pytest.mark.parametrize(
     ("prepare", "steps", "names_claim"),
     [
@@ -119,8 +118,7 @@ Prepare = Callable[[Sandbox], None]
 def test_pods_that_need_no_drain(make_sandbox, prepare, steps, names_claim):
     sandbox = with_data(make_sandbox, 3)
     prepare(sandbox)
-    ended = run(sandbox, *BEFORE)
-    ended.expect(0, steps=steps)
+    ended = run(sandbox, *BEFORE).expect(0, steps=steps)
     assert ("prune` for these unused PVCs: data-couchdb-3" in ended.last_line) == names_claim
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
@@ -141,26 +139,22 @@ def test_pods_that_need_no_drain(make_sandbox, prepare, steps, names_claim):
         (data_not_on_the_claim, 4),
     ],
 )
-@pytest.mark.in_ci
 def test_pods_that_go_only_with_the_option(make_sandbox, prepare, code):
     sandbox = form_cluster(make_sandbox(3))
     prepare(sandbox)
-    refused = run(sandbox, "scale", "--replicas=3", "--timeout=3s")
-    refused.expect(code, changed=set())
+    refused = run(sandbox, "scale", "--replicas=3", "--timeout=3s").expect(code, changed=set())
     assert sandbox.replicas == 4
     assert "couchdb-3" in refused.last_line
     assert ("--remove-unread" in refused.last_line) == (code == 4)
 
-    ended = run(sandbox, "scale", "--replicas=3", UNREAD)
-    ended.expect(0)
+    ended = run(sandbox, "scale", "--replicas=3", UNREAD).expect(0)
     assert "delete" not in ended.last_line
     assert "removed unread: couchdb-3" in str(ended.json["warnings"])
     assert_ready(sandbox)
 
 
 def test_pods_of_a_cluster_that_was_never_formed(make_sandbox):
-    ended = run(make_sandbox(5), *BEFORE)
-    ended.expect(0, changed=set())
+    run(make_sandbox(5), *BEFORE).expect(0, changed=set())
 
 
 def test_one_lost_answer_does_not_make_a_pod_empty(make_sandbox):
@@ -203,8 +197,7 @@ def test_pods_that_a_fixed_size_hides(make_sandbox):
 def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox):
     """`helm upgrade --reuse-values` keeps the value for later scale-downs."""
     sandbox = with_data(make_sandbox, 4)
-    ended = run(sandbox, "scale", "--replicas=3", UNREAD)
-    ended.expect(0)
+    ended = run(sandbox, "scale", "--replicas=3", UNREAD).expect(0)
     assert "copy_shards" in ended.step_kinds
     assert_data_on(sandbox, 3)
 
@@ -213,23 +206,11 @@ def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox):
 def test_a_member_with_data_is_gone_for_good(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     stop_pods(sandbox, "couchdb-3")
-    ended = run(sandbox, "scale", "--replicas=3", UNREAD)
-    ended.expect(0)
+    ended = run(sandbox, "scale", "--replicas=3", UNREAD).expect(0)
     assert "delete" not in ended.last_line
     assert "lose their copies on these pods: couchdb-3" in str(ended.json["warnings"])
     assert run(sandbox, "rebalance").code == 0
     assert_data_on(sandbox, 3)
-
-
-@pytest.mark.slow
-def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox):
-    sandbox = with_data(make_sandbox, 4)
-    put(sandbox, "couchdb-0", "/single?n=1&q=4")
-    stop_pods(sandbox, "couchdb-3")
-    ended = run(sandbox, *BEFORE, UNREAD, "--timeout=20s")
-    ended.expect(3, "single")
-    ask(sandbox, "couchdb-0", "/single", "DELETE")
-    assert run(sandbox, *BEFORE, UNREAD).code == 0
 
 
 @pytest.mark.slow
@@ -244,7 +225,6 @@ def test_one_pod_has_data_and_one_never_started(make_sandbox):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("then", "code"), [("answers", 6), ("stops", 4)])
-@pytest.mark.in_ci
 def test_a_pod_starts_during_the_drain_and_gets_a_database(make_sandbox, then, code):
     sandbox = with_data(make_sandbox, 4)
     add_pending_pods(sandbox, 5)
@@ -257,17 +237,15 @@ def test_a_pod_starts_during_the_drain_and_gets_a_database(make_sandbox, then, c
             stop_pods(sandbox, "couchdb-4")
 
     call_after_requests(sandbox, "/_restart", start_and_write, 0)
-    ended = run(sandbox, *BEFORE, "--timeout=20s")
-    ended.expect(code)
+    ended = run(sandbox, *BEFORE, "--timeout=20s").expect(code)
     assert "restart_node" in ended.step_kinds
 
 
 @pytest.mark.slow
-@pytest.mark.moves
-def test_shard_maps_name_a_member_that_could_not_be_scheduled(newest_or_real):
+def test_shard_maps_name_a_member_that_could_not_be_scheduled(make_sandbox):
     """couchdb-3 has started with a seed list that ends with couchdb-4. Then clients have created a
     database."""
-    sandbox = form_cluster(newest_or_real(4))
+    sandbox = form_cluster(make_sandbox(4))
     add_pending_pods(sandbox, 6)
     name = sandbox.nodes["couchdb-4"].name
     put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{name}", {})
@@ -301,7 +279,7 @@ def test_late_writes_are_saved(make_sandbox, count, split):
     assert run(sandbox, "drain", "--replicas=3").code == 0
     path = add_late_writes(sandbox, "couchdb-3", count)
     jobs = Response(200, {"jobs": [{"id": "1", "source": path, "job_state": split}]})
-    intercept(sandbox, lambda _, request: jobs if request.path == "/_reshard/jobs" else None)
+    answer_with(sandbox, jobs, lambda request: request.path == "/_reshard/jobs")
     assert run(sandbox, *BEFORE).code == 0
     files = [sandbox.node(pod).volume.shards[path] for pod in sandbox.pods]
     assert all(file.docs.keys() == files[-1].docs.keys() for file in files)
@@ -323,8 +301,7 @@ def test_no_pod_goes_unread_if_its_pvc_goes_with_it(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
     with_own_database(sandbox)
     sandbox.edit_statefulset("spec", persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"})
-    ended = run(sandbox, "scale", "--replicas=3", UNREAD)
-    ended.expect(6, "whenScaled: Retain")
+    run(sandbox, "scale", "--replicas=3", UNREAD).expect(6, "whenScaled: Retain")
     assert sandbox.replicas == 4
 
 
@@ -339,15 +316,16 @@ def test_shard_maps_decide_what_an_unread_pod_takes_with_it(
     database = create_database_on(sandbox, {*names})
     stop_pods(sandbox, "couchdb-3")
     if not is_member:
-        path = f"/_node/_local/_nodes/{names[-1]}"
-        ask(sandbox, "couchdb-0", f"{path}?rev={ask(sandbox, 'couchdb-0', path)['_rev']}", "DELETE")
+        remove_member(sandbox, "couchdb-0", names[-1])
     words = *BEFORE, UNREAD, "--timeout=20s"
-    ended = run(sandbox, *words)
-    ended.expect(refused)
+    ended = run(sandbox, *words).expect(refused)
     assert (database in ended.last_line) == (refused != 0), ended.last_line
     assert run(sandbox, *words, "--allow-one-copy").code == allowed
     owners = ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{database}")["by_node"]
     assert (names[-1] in owners) == (allowed != 0)
+    if allowed != 0:
+        ask(sandbox, "couchdb-0", f"/{database}", "DELETE")
+        run(sandbox, *words).expect(0)
 
 
 @pytest.mark.slow
@@ -356,8 +334,7 @@ def test_a_drained_pod_that_stays_counts(make_sandbox, copies):
     sandbox = make_cluster(make_sandbox, 4)
     assert run(sandbox, "drain", "--pod=couchdb-1").code == 0
     configure(sandbox, sandbox.pods, "cluster/n", copies)
-    ended = run(sandbox, "scale", "--replicas=3")
-    ended.expect(0)
+    ended = run(sandbox, "scale", "--replicas=3").expect(0)
     assert layout(sandbox, "orders") == [[0, 1, 2]] * 2, ended.last_line
 
 

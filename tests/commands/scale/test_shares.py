@@ -10,9 +10,9 @@ from functools import partial
 import pytest
 
 from couchdiscover.couch.records import SHARE_RECORD
-from couchdiscover_sandbox.http import Response
 from tests.support.checks.guard import run_and_kill
 from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.setups.move_trouble import ERROR, answer_with
 from tests.support.setups.nodes import (
     ask,
     create_large_database,
@@ -21,7 +21,7 @@ from tests.support.setups.nodes import (
     put,
     remove_member,
 )
-from tests.support.setups.scaling import add_data, fail_a_split, put_claim
+from tests.support.setups.scaling import add_data, edit_member, fail_a_split, put_claim
 from tests.support.setups.situations import configure, pass_time, set_zones
 
 BEFORE, AFTER = ("scale", "--phase=before"), ("scale", "--phase=after")
@@ -52,20 +52,9 @@ def copies_on(sandbox, pod):
     return sum(sandbox.nodes[pod].name in names for names in owners(sandbox))
 
 
-def edit_member(sandbox, pod, **fields):
-    path = f"/_node/_local/_nodes/{sandbox.nodes[pod].name}"
-    put(sandbox, "couchdb-0", path, ask(sandbox, "couchdb-0", path) | fields)
-    pass_time(sandbox)
-
-
 def refuse_writes(sandbox, path, *, after):
     writes = itertools.count()
-
-    def refuse(_, request):
-        is_refused = request.is_write and path in request.path and next(writes) >= after
-        return Response(500, {"error": "error", "reason": "of the test"}) if is_refused else None
-
-    intercept(sandbox, refuse)
+    answer_with(sandbox, ERROR, lambda r: r.is_write and path in r.path and next(writes) >= after)
 
 
 def is_idle(sandbox):
@@ -90,10 +79,8 @@ def test_share_after_down_and_up(make_sandbox, down, pvc):
     if pvc == "new":
         sandbox.delete_claim("couchdb-4")
     upgrade(sandbox, 5, "--reuse-claims")
-    if not copies_on(
-        sandbox, "couchdb-4"
-    ):  # it is still a drained member, until the next first hook
-        assert down == "no last hook"
+    if not copies_on(sandbox, "couchdb-4"):
+        assert down == "no last hook"  # so it is a drained member until the next first hook
         upgrade(sandbox, 5)
     assert copies_on(sandbox, "couchdb-4")
     assert is_idle(sandbox)
@@ -245,20 +232,16 @@ def test_copies_after_a_higher_n(make_sandbox):
     assert {*map(len, owners(sandbox))} == {4}
 
 
-def with_placement(make, placement):
-    sandbox = form_cluster(make(4))
-    set_zones(sandbox, "aabb")
-    configure(sandbox, sandbox.pods, "cluster/placement", placement)
-    run(sandbox, *AFTER).expect(0)
-    add_data(sandbox)
-    return sandbox
-
-
 # --- nothing else moves ---
 
 
 def test_idle_with_a_placement_of_two_copies(make_sandbox):
-    assert is_idle(with_placement(make_sandbox, "a:1,b:1"))
+    sandbox = form_cluster(make_sandbox(4))
+    set_zones(sandbox, "aabb")
+    configure(sandbox, sandbox.pods, "cluster/placement", "a:1,b:1")
+    run(sandbox, *AFTER).expect(0)
+    add_data(sandbox)
+    assert is_idle(sandbox)
 
 
 def test_data_that_has_grown_unevenly_is_left_to_rebalance(make_sandbox):

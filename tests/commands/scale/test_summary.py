@@ -10,23 +10,15 @@ from collections import Counter
 import pytest
 
 from couchdiscover.commands.move.phases import REQUEST_SECONDS
-from tests.cli.test_styles import on_terminal
-from tests.support.running.runs import form_cluster, run
-from tests.support.setups.move_trouble import dies_when_copies_are_named
-from tests.support.setups.nodes import Make, ask, create_database_on
+from tests.support.running.runs import form_cluster, on_terminal, run
+from tests.support.setups.move_trouble import interrupt_when_named
+from tests.support.setups.nodes import ask, create_database_on
 from tests.support.setups.places import place
 from tests.support.setups.scaling import add_pending_pods, with_data
 from tests.support.setups.situations import configure
 
 AS_TEXT = "--output=text"
 COLUMNS = 80
-
-
-def copies_by_pod(sandbox):
-    rows = ask(sandbox, "couchdb-0", "/_node/_local/_dbs/_all_docs?include_docs=true")["rows"]
-    pods = {node.name: pod for pod, node in sandbox.nodes.items()}
-    by_node = (row["doc"].get("by_node", {}) for row in rows)
-    return Counter(pods[name] for nodes in by_node for name in nodes for _ in nodes[name])
 
 
 def stored_copies(sandbox):
@@ -38,6 +30,11 @@ def stored_copies(sandbox):
         for name, ranges in row["doc"].get("by_node", {}).items()
         for range_ in ranges
     }
+
+
+def copies_by_pod(sandbox):
+    pods = {node.name: pod for pod, node in sandbox.nodes.items()}
+    return Counter(pods[name] for _, name, _ in stored_copies(sandbox))
 
 
 def targets(ended, kind):
@@ -67,15 +64,16 @@ def assert_runs_as_planned(sandbox, command, waits):
     ("nodes", "command", "waits"),
     [
         (4, "drain --pod=couchdb-1", 2),
+        # All pods share a Kubernetes node. If the dry run placed the new one elsewhere, it would
+        # move a copy of every range to spread it.
+        pytest.param(3, "scale --replicas=4", 1, marks=pytest.mark.slow),
         pytest.param(3, "scale --replicas=5", 1, marks=pytest.mark.slow),
         pytest.param(4, "scale --replicas=3", 2, marks=pytest.mark.slow),
         pytest.param(4, "scale --replicas=3 --phase=before", 2, marks=pytest.mark.slow),
         pytest.param(3, "scale --replicas=4 --no-rebalance", 0, marks=pytest.mark.slow),
     ],
 )
-def test_the_run_does_what_the_summary_says(
-    make_sandbox: Make, nodes: int, command: str, waits: int
-) -> None:
+def test_the_run_does_what_the_summary_says(make_sandbox, nodes, command, waits):
     assert_runs_as_planned(with_data(make_sandbox, nodes), command, waits)
 
 
@@ -110,9 +108,7 @@ def test_dropped_copies_are_not_copied(make_sandbox):
 @pytest.mark.slow
 def test_the_summary_includes_the_moves_of_an_interrupted_drain(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
-    dies_when_copies_are_named(sandbox)
-    assert run(sandbox, "drain", "--replicas=3", "--timeout=30s").code != 0
-    sandbox.intercept = None
+    interrupt_when_named(sandbox, "drain", "--replicas=3")
     sandbox.network.skip(REQUEST_SECONDS)  # the lease of the interrupted run ends
     assert_runs_as_planned(sandbox, "drain --replicas=3", waits=3)
 
@@ -146,7 +142,7 @@ def test_the_copies_of_an_unread_pod_count_for_the_feeds(make_sandbox):
     "command",
     ["scale --replicas=3 --dry-run", "drain --replicas=3 --dry-run", "plan --ensure-db=a"],
 )
-def test_a_plan_ends_with_its_advice_and_no_link(make_sandbox: Make, command: str) -> None:
+def test_a_plan_ends_with_its_advice_and_no_link(make_sandbox, command):
     planned = run(with_data(make_sandbox, 4), *command.split(), AS_TEXT).expect(3)
     assert planned.last_line.startswith("Changes needed: ")
     assert "Planned steps:" in planned.out
@@ -198,11 +194,7 @@ def test_the_plan_fits_a_terminal(make_sandbox, old, new):
 
 
 @pytest.mark.slow
-def test_new_pods_are_expected_on_the_only_kubernetes_node(make_sandbox):
-    """If the dry run placed them elsewhere, it would move a copy of every range to spread it."""
-    assert_runs_as_planned(with_data(make_sandbox, 3), "scale --replicas=4", waits=1)
-
-
+@pytest.mark.in_ci
 @pytest.mark.parametrize(
     ("before", "after"), [("a", "aaa"), ("aba", "abab"), ("aba", "ababa"), ("abc", "abcde")]
 )

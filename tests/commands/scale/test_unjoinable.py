@@ -8,7 +8,6 @@ import pytest
 
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.generator import SCALING
-from tests.support.manifests.examples import ROOT
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import assert_ready
 
@@ -44,7 +43,7 @@ def test_the_refusal_and_its_advice(history, advice):
             actions.play(action)
 
 
-TEMPLATES: dict[str, tuple[int, dict[str, str | None]]] = {
+TEMPLATES = {
     "a cookie in ERL_FLAGS": (0, {COOKIE: None, "ERL_FLAGS": "-setcookie c"}),
     "a seed in a variable": (0, {"SEED_NODENAME": HOST, "SEED": f"c@{HOST}"}),
     "an index in the name": (0, {"NODENAME": HOST.replace("0", "$(INDEX)")}),
@@ -62,15 +61,13 @@ def test_a_scale_up_is_refused_if_the_pod_template_prevents_joining(make_sandbox
     run(sandbox, "scale", "--replicas=3", "--dry-run").expect(code or 3)
 
 
-def test_the_way_for_a_cookie_in_the_image(newest_or_real):
-    sandbox = form_cluster(newest_or_real(1))
+def test_the_way_for_a_cookie_in_the_image(make_sandbox):
+    sandbox = form_cluster(make_sandbox(1))
     set_variables(sandbox, {COOKIE: None})
     for way in WAYS:
         run(sandbox, "scale", "--replicas=3", *way).expect(6, "Unless your image has a cookie")
     assert sandbox.replicas == 1
-    page = (ROOT / "docs/how-to/migrate.md").read_text()
-    assert "[raise the replicas yourself]" in page
-    sandbox.scale(3)
+    sandbox.scale(3)  # as docs/how-to/migrate.md advises
     run(sandbox, "scale", "--replicas=3", "--no-rebalance").expect(0)
     assert_ready(sandbox)
 

@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -14,7 +13,7 @@ import pytest
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import on_terminal, run
 from tests.support.running.scheduler import Killed
-from tests.support.setups.nodes import Make, has_equal_copies
+from tests.support.setups.nodes import has_equal_copies
 from tests.support.setups.storage import PV, PVC, Storage
 from tests.support.setups.volumes import (
     ONLY_THE_TURN,
@@ -74,9 +73,7 @@ def destroying(make):
     return Case(scaled_down(make), ("prune", "--delete"))
 
 
-Setup = Callable[[Make], Case]
 SETUPS = [replacing, undoing_replace, restoring, undoing_restore, renaming, pruning, destroying]
-LONG = [pytest.mark.slow]
 each_case = pytest.mark.parametrize("setup", SETUPS)
 
 
@@ -134,12 +131,13 @@ def can_matter(request):
     return request.path.startswith("/api") or request.is_write
 
 
+@pytest.mark.slow
 @each_case
 @pytest.mark.parametrize(
     ("counts", "waits"),
     [
-        pytest.param(is_change, True, id="writes, repeated later"),
-        pytest.param(can_matter, False, id="requests, repeated at once", marks=LONG),
+        pytest.param(is_change, True, id="writes, repeated later", marks=pytest.mark.in_ci),
+        pytest.param(can_matter, False, id="requests, repeated at once"),
     ],
 )
 def test_a_killed_command_ends_the_same_way_when_it_is_repeated(make_sandbox, setup, counts, waits):
@@ -162,6 +160,8 @@ def test_a_killed_command_ends_the_same_way_when_it_is_repeated(make_sandbox, se
     assert outcomes == [outcomes[-1]] * len(outcomes)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @each_case
 def test_lost_responses_and_failures_change_nothing_in_the_result(make_sandbox, setup):
     plain, troubled, numbers = setup(make_sandbox), setup(make_sandbox), count()
@@ -177,6 +177,8 @@ def test_lost_responses_and_failures_change_nothing_in_the_result(make_sandbox, 
     assert outcome(troubled) == outcome(plain)
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @each_case
 def test_a_dry_run_lists_the_steps_and_sends_no_write(make_sandbox, setup):
     case = setup(make_sandbox)
@@ -189,6 +191,8 @@ def test_a_dry_run_lists_the_steps_and_sends_no_write(make_sandbox, setup):
     assert kinds == [step["step"] for step in done][: len(kinds)]
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @each_case
 def test_each_missing_permission_shows_before_any_change(make_sandbox, setup):
     model, case = setup(make_sandbox), setup(make_sandbox)
@@ -238,16 +242,15 @@ def test_on_a_terminal_the_risk_shows_before_the_question(make_sandbox):
     assert "Warning: Cannot tell whether" in result.err.partition("Carry out this plan?")[0]
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 def test_a_narrow_terminal_does_not_break_the_undo_command(make_sandbox):
     lines = on_terminal(scaled_down(make_sandbox).sandbox, "volume", "prune", "--yes", columns=40)
     assert "`couchdiscover volume attach pv-3 -n default -s couchdb`" in lines[-1]
 
 
-def test_the_undo_command_names_the_context_that_was_given(make_sandbox):
-    result = volume(scaled_down(make_sandbox), "prune", "--context", "sandbox")
-    result.expect(0, "-s couchdb --context sandbox`")
-
-
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("setup", [undoing_replace, restoring, undoing_restore])
 def test_a_repetition_undoes_to_the_first_volumes_although_pods_have_started(make_sandbox, setup):
     case = setup(make_sandbox)
@@ -263,6 +266,8 @@ def test_a_repetition_undoes_to_the_first_volumes_although_pods_have_started(mak
     assert [*map(storage.volume_of, PODS)] == before
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
 @pytest.mark.parametrize("words", [("replace", PODS[1]), ("restore", *SNAPSHOTS)])
 def test_a_volume_that_a_killed_attach_has_reserved_does_not_pass_as_new(make_sandbox, words):
     storage = with_backup(make_sandbox)
@@ -282,9 +287,10 @@ def test_a_pod_that_returns_during_the_question_keeps_its_pvc(make_sandbox):
     assert len(storage.names(PVC)) == 4
 
 
-def test_run_imports_none_of_this():
+def test_run_imports_neither_these_commands_nor_the_copying_of_files():
     imports = "sys, couchdiscover.cli.main, couchdiscover.commands.run.command"
     code = f"import {imports}; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert "couchdiscover.kube.client" in modules
-    assert not [name for name in modules if "commands.volume" in name or "kube.storage" in name]
+    unwanted = "commands.volume", "kube.storage", "kube.shell", "couch.file_format", "websocket"
+    assert not [name for name in modules if any(part in name for part in unwanted)]

@@ -27,6 +27,8 @@ from tests.support.setups.volumes import (
     with_storage,
 )
 
+pytestmark = pytest.mark.in_ci
+
 
 def delete_all_pvcs(storage):
     """Also makes the controllers as fast as real ones, which destroy a volume within a request."""
@@ -88,6 +90,7 @@ def test_a_pvc_that_is_deleted_after_the_last_plan_ends_the_command(make_sandbox
     assert storage.sandbox.replicas == 3
 
 
+@pytest.mark.slow
 def test_the_undo_of_a_replace_does_not_undo_a_later_restore(make_sandbox):
     storage = with_backup(make_sandbox)
     sandbox = storage.sandbox
@@ -132,6 +135,7 @@ def test_of_three_replacements_at_once_no_two_take_volumes(make_sandbox, load):
     assert ids_in(storage) == documents
 
 
+@pytest.mark.slow
 def test_the_advice_to_prune_lets_a_scale_up_succeed(make_sandbox):
     storage = scaled_down(make_sandbox)
     words = "scale", "--replicas", "4", "--phase", "before"
@@ -152,6 +156,7 @@ def stopped_after(kind):
     return patch.object(PlanApplier, "_complete", complete_and_stop)
 
 
+@pytest.mark.slow
 def test_a_restore_with_a_corrected_index_template_keeps_the_indexes(make_sandbox):
     storage = with_backup(make_sandbox, templates=("data", "views"))
     volume(storage, "restore", *SNAPSHOTS, "--index-template", "none").expect(0)
@@ -160,6 +165,7 @@ def test_a_restore_with_a_corrected_index_template_keeps_the_indexes(make_sandbo
     assert not storage.destroyed
 
 
+@pytest.mark.slow
 def test_a_replace_with_a_corrected_index_template_takes_the_indexes(make_sandbox):
     storage = with_storage(make_sandbox, templates=("data", "views"))
     old = storage.volume_of(PODS[1], "views")
@@ -200,6 +206,7 @@ def test_a_rescue_without_the_statefulset_does_not_advise_to_stop_a_pod(make_san
         volume(storage, "attach", *old).expect(6, "Stop no pod")
 
 
+@pytest.mark.slow
 def test_the_advice_to_start_counts_a_pod_whose_volume_is_gone(make_sandbox):
     storage = with_backup(make_sandbox)
     first, *others = map(storage.volume_of, PODS)
@@ -208,6 +215,7 @@ def test_the_advice_to_start_counts_a_pod_whose_volume_is_gone(make_sandbox):
     volume(storage, "attach", *others).expect(0, "with 3 pods")
 
 
+@pytest.mark.slow
 def test_no_second_volume_is_reserved_for_a_pvc(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(PODS[1])

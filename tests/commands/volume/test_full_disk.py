@@ -8,6 +8,9 @@ from tests.support.setups.nodes import has_equal_copies, put
 from tests.support.setups.situations import configure
 from tests.support.setups.volumes import PODS, ids_in, volume, with_storage
 
+pytestmark = pytest.mark.in_ci
+
+
 HEALTHY, FULL, OTHER = PODS
 
 OLD_RECORD = "/_node/_local/_dbs/_local/couchdiscover-behind"
@@ -24,6 +27,7 @@ def fall_behind(sandbox, pod, *, starts_closed):
     sandbox.start(pod)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("starts_closed", [False, True], ids=["open", "closed"])
 def test_a_full_volume_is_replaced_after_run_has_failed(make_sandbox, starts_closed):
     storage = with_storage(make_sandbox)
@@ -60,6 +64,7 @@ def test_a_running_pod_keeps_its_volume_while_both_others_lack_its_write(make_sa
     volume(storage, "replace", FULL).expect(6, "Nothing was changed", "--accept-data-loss")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["open", "closed", "nolb"])
 def test_a_volume_is_kept_until_another_node_has_caught_up(make_sandbox, state):
     storage = with_storage(make_sandbox)

@@ -6,6 +6,9 @@ from tests.support.running.runs import run
 from tests.support.setups.storage import PV, PVC
 from tests.support.setups.volumes import PODS, scaled_down, undo, volume, with_storage
 
+pytestmark = pytest.mark.in_ci
+
+
 SPARE = "data-couchdb-3"
 
 
@@ -29,7 +32,8 @@ def test_a_drained_pvc_is_removed_and_its_volume_is_kept_until_asked(make_sandbo
     in_use = {f"data-{pod}": "yes: its pod uses it" for pod in PODS}
     assert needs(storage) == {**in_use, SPARE: "no: its pod was drained"}
 
-    volume(storage, "prune").expect(0, "Removed 1 PVC.", f"attach {old}")
+    undo_command = f"attach {old} -n default -s couchdb --context sandbox`"
+    volume(storage, "prune", "--context", "sandbox").expect(0, "Removed 1 PVC.", undo_command)
 
     assert storage.names(PVC) == [*in_use]
     assert old in storage.disks
@@ -39,6 +43,7 @@ def test_a_drained_pvc_is_removed_and_its_volume_is_kept_until_asked(make_sandbo
     assert needs(storage) == in_use
 
 
+@pytest.mark.slow
 def test_attach_undoes_it_and_the_new_pvc_has_no_evidence(make_sandbox):
     storage = scaled_down(make_sandbox)
     old = storage.volume_of("couchdb-3")
@@ -47,6 +52,7 @@ def test_attach_undoes_it_and_the_new_pvc_has_no_evidence(make_sandbox):
     assert_stays(storage)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("drain", [["drain"], ["scale", "--phase", "before"]])
 def test_a_drain_and_the_drain_hook_leave_evidence(make_sandbox, drain):
     storage = with_storage(make_sandbox, 4)
@@ -65,6 +71,7 @@ def test_a_pod_that_was_removed_without_a_drain_keeps_its_pvc(make_sandbox):
     assert_stays(storage)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("comeback", ["cancel", "return"])
 def test_an_old_drain_proves_nothing_about_a_pod_that_was_removed_unread(make_sandbox, comeback):
     storage = with_storage(make_sandbox, 4)
@@ -95,6 +102,7 @@ def test_a_silent_node_could_know_better(make_sandbox):
     assert storage.writes == []
 
 
+@pytest.mark.slow
 def test_other_kept_volumes_are_destroyed_only_by_name(make_sandbox):
     storage = with_storage(make_sandbox)
     old, foreign = storage.volume_of(PODS[1]), storage.add_pvc("data-other-0")
@@ -112,6 +120,7 @@ def test_other_kept_volumes_are_destroyed_only_by_name(make_sandbox):
     assert old in volume(storage, "prune", "--delete", old).expect(0).json["warnings"][0]
 
 
+@pytest.mark.slow
 def test_without_access_to_volumes_only_list_and_delete_work(make_sandbox):
     storage = scaled_down(make_sandbox)
     storage.sandbox.api.forbid("*", "persistentvolumes")

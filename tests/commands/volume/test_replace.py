@@ -10,6 +10,9 @@ from tests.support.setups.situations import finish_alone, make_cluster
 from tests.support.setups.storage import PV, PVC, Storage
 from tests.support.setups.volumes import ONLY_THE_TURN, PODS, ids_in, undo, volume, with_storage
 
+pytestmark = pytest.mark.in_ci
+
+
 POD = PODS[1]
 
 
@@ -150,6 +153,7 @@ def test_delete_destroys_the_old_volume_after_the_same_check(make_sandbox, sees_
     assert has_equal_copies(storage.sandbox, "orders")
 
 
+@pytest.mark.slow
 def test_the_old_volume_outlasts_a_refill_that_fails(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(POD)
@@ -160,6 +164,7 @@ def test_the_old_volume_outlasts_a_refill_that_fails(make_sandbox):
     assert not storage.destroyed
 
 
+@pytest.mark.slow
 def test_the_undo_of_a_move_to_a_larger_volume_stops_the_pods(make_sandbox):
     """Otherwise the StatefulSet would create a PVC that is too large for the old volume."""
     storage = with_storage(make_sandbox)
@@ -171,6 +176,7 @@ def test_the_undo_of_a_move_to_a_larger_volume_stops_the_pods(make_sandbox):
     assert len(storage.names(PV)) == 4
 
 
+@pytest.mark.slow
 def test_after_an_undo_the_same_command_replaces_again(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(POD)
@@ -188,6 +194,7 @@ def test_a_pvc_whose_volume_is_gone_is_replaced_without_an_undo(make_sandbox):
     assert has_equal_copies(storage.sandbox, "orders")
 
 
+@pytest.mark.slow
 def test_a_pod_that_never_ends_is_explained_and_can_be_undone(make_sandbox):
     storage = with_storage(make_sandbox)
     old = storage.volume_of(POD)
@@ -199,6 +206,7 @@ def test_a_pod_that_never_ends_is_explained_and_can_be_undone(make_sandbox):
     assert not storage.destroyed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_refill_in_the_pod_outlasts_the_timeout_unless_it_starts_again(make_sandbox, crashes):
     storage = with_storage(make_sandbox)
@@ -227,10 +235,10 @@ def test_the_pvc_of_a_removed_pod_needs_consent_and_no_refill(make_sandbox):
     assert old in storage.disks
 
 
-@pytest.mark.parametrize("pod", ["couchdb-7", "other-1", "couchdb-01", "data-couchdb-1"])
-def test_an_unknown_pod_is_refused(make_sandbox, pod):
+def test_an_unknown_pod_is_refused(make_sandbox):
     storage = with_storage(make_sandbox)
-    volume(storage, "replace", POD, pod).expect(2, f"has no pod {pod}")
+    for pod in ("couchdb-7", "other-1", "couchdb-01", "data-couchdb-1"):
+        volume(storage, "replace", POD, pod).expect(2, f"has no pod {pod}")
     assert storage.writes == []
 
 
@@ -241,6 +249,7 @@ def test_a_pvc_that_another_pod_uses_is_refused(make_sandbox):
     assert storage.writes == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("index", "stays"), [("views", ["logs"]), ("none", ["views", "logs"])])
 def test_separate_indexes_go_with_the_data(make_sandbox, index, stays):
     templates = ("data", "views", "logs")

@@ -15,6 +15,9 @@ from tests.support.setups.volumes import (
     with_storage,
 )
 
+pytestmark = pytest.mark.in_ci
+
+
 PVCS = [f"data-{pod}" for pod in PODS]
 
 
@@ -31,10 +34,9 @@ def test_a_restore_returns_to_the_backup_and_attach_undoes_it(make_sandbox):
     storage = with_backup(make_sandbox)
     documents = ids_in(storage)
 
-    result = volume(storage, "restore", *SNAPSHOTS).expect(
-        0, "Start StatefulSet couchdb with 3 pods"
-    )
+    result = volume(storage, "restore", *SNAPSHOTS)
 
+    result.expect(0, "Start StatefulSet couchdb with 3 pods")
     assert storage.sandbox.existing == {}
     assert spec_of(storage, PVCS[0])["resources"] == {"requests": {"storage": "12Gi"}}
     labels = (storage.get(PVC, PVCS[0]) or {})["metadata"]["labels"]
@@ -44,12 +46,15 @@ def test_a_restore_returns_to_the_backup_and_attach_undoes_it(make_sandbox):
     undone = undo(storage, result).expect(0, "Start StatefulSet")
     start(storage)
     assert ids_in(storage) == documents
+    for ended in (result, undone):
+        assert "will disappear from the cluster" in ended.err.partition("The plan for")[0]
     undo(storage, undone).expect(0, "Start StatefulSet")
     start(storage)
     assert ids_in(storage) == documents - {"later"}
     assert not storage.destroyed
 
 
+@pytest.mark.slow
 def test_pvcs_of_later_pods_and_of_indexes_go_and_others_stay(make_sandbox):
     storage = with_backup(make_sandbox, templates=("data", "views", "logs"))
     for name in ("data-couchdb-3", "data-couchdb-other-0", "data-couchdb-1-0"):
@@ -174,14 +179,6 @@ def test_a_volume_that_its_pod_has_already_stays(make_sandbox):
 def test_a_forgotten_snapshot_is_pointed_out(make_sandbox):
     result = volume(with_backup(make_sandbox), "restore", *SNAPSHOTS[:2]).expect(0, "with 2 pods")
     assert result.json["warnings"][0].startswith("You have named 2 snapshots for 3 pods.")
-
-
-def test_both_plans_say_that_newer_documents_disappear(make_sandbox):
-    storage = with_backup(make_sandbox)
-    restored = volume(storage, "restore", *SNAPSHOTS).expect(0)
-    start(storage)
-    for result in (restored, undo(storage, restored).expect(0)):
-        assert "will disappear from the cluster" in result.err.partition("The plan for")[0]
 
 
 def test_a_restore_names_the_volumes_that_have_outlived_their_pvcs(make_sandbox):
