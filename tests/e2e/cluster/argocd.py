@@ -19,6 +19,7 @@ from tests.support.waiting import wait_until
 
 NAMESPACE = "argocd"
 KINDS = ("Application", "AppProject", "ApplicationSet")
+DEFINITIONS = [f"crd/{kind.lower()}s.argoproj.io" for kind in KINDS]
 
 HOST = "127.0.0.1"
 REDIS, REPOSITORIES, CONTROLLER, SERVER = 6379, 8081, 8082, 8090
@@ -48,6 +49,7 @@ def running_argo_cd(folder: Path) -> Iterator[Mapping[str, str]]:
         "ARGOCD_ASK_PASS_SOCK": str(folder / "ask.sock"),
     }
     with ExitStack() as processes:
+        processes.callback(_delete_objects)
 
         def start(part: str, *command: str) -> None:
             log = processes.enter_context((folder / f"{part}.log").open("w"))
@@ -95,8 +97,11 @@ def _create_objects() -> None:
         objects.append({"apiVersion": "v1", "kind": kind, "metadata": metadata})
     listing = {"apiVersion": "v1", "kind": "List", "items": objects}
     _kubectl("apply", "--filename=-", text=json.dumps(listing))
-    definitions = [f"crd/{kind.lower()}s.argoproj.io" for kind in KINDS]
-    wait_until(lambda: _kubectl("get", *definitions, "-o", "json").count('"Established"') == 3)
+    wait_until(lambda: _kubectl("get", *DEFINITIONS, "-o", "json").count('"Established"') == 3)
+
+
+def _delete_objects() -> None:
+    _kubectl("delete", *DEFINITIONS, f"namespace/{NAMESPACE}", "--wait=false")
 
 
 def _definition_of(kind: str) -> dict[str, object]:

@@ -5,7 +5,6 @@ fail if the page is wrong.
 """
 
 import json
-import re
 import shutil
 import subprocess
 from collections.abc import Callable, Mapping
@@ -15,6 +14,7 @@ from pathlib import Path
 import yaml
 
 from tests.support.cluster.kubectl import Json, Namespace
+from tests.support.manifests.deployments import values_on
 from tests.support.manifests.examples import EXAMPLES, OUR_IMAGE, ROOT
 from tests.support.pages.blocks import block_of
 from tests.support.pages.shell import Pasted, Shell
@@ -22,19 +22,19 @@ from tests.support.waiting import wait_until
 
 PAGE = ROOT / "docs" / "how-to" / "gitops.md"
 
-SYNC_SECONDS = 900
+SYNC_SECONDS = 400
 FINAL_PHASES = ("Succeeded", "Failed", "Error")
 
 
-def read_application(repository: Path, namespace: Namespace) -> Json:
+def read_application(namespace: Namespace) -> Json:
     """Returns the page's Application, adapted to the test.
 
     It installs from a new Git repository with a copy of our charts, and uses the images under test
     and the values in examples/values/strict.yaml.
     """
-    blocks = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    (text,) = (block for block in blocks if "kind: Application" in block)
-    application: Json = yaml.safe_load(text)
+    application: Json = values_on(PAGE, "kind: Application")
+    application["spec"]["destination"]["namespace"] = namespace.name
+    repository = namespace.folder / "git"
     source = application["spec"]["source"]
     _commit_charts(repository, source["targetRevision"])
     source["repoURL"] = repository.as_uri()
@@ -49,17 +49,9 @@ def read_application(repository: Path, namespace: Namespace) -> Json:
 
 def _commit_charts(repository: Path, tag: str) -> None:
     shutil.copytree(ROOT / "charts", repository / "charts", symlinks=True)
-    git = [
-        "git",
-        "-C",
-        str(repository),
-        "-c",
-        "user.name=test",
-        "-c",
-        "user.email=test@example.org",
-    ]
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org"]
     for command in (["init", "-q"], ["add", "."], ["commit", "-qm", "The charts"], ["tag", tag]):
-        subprocess.run([*git, *command], check=True)
+        subprocess.run([*git, *command], cwd=repository, check=True)
 
 
 @dataclass
@@ -97,6 +89,7 @@ class Application:
         return ended.out
 
     def _paste(self, commands: str) -> Pasted:
+        commands = commands.replace("-n couchdb ", f"-n {self.namespace.name} ")
         return Shell(self.namespace.folder, dict(self.environment)).paste(commands)
 
     def follow(self, start: str) -> str:
