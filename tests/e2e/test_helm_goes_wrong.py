@@ -219,14 +219,11 @@ def test_all_hooks_run_after_helm_was_killed_during_a_drain(namespace, cluster, 
 
 @pytest.mark.runs(PAGE, ROLL_BACK)
 def test_a_rollback_to_fewer_pods_removes_none_before_its_drain(namespace, cluster, terminal):
+    """The revision with three pods is the rollback after the lost Secret."""
     history = json.loads(cluster.succeed("history", "db", "--output=json"))
-    smaller = next(
-        str(entry["revision"])
-        for entry in history
-        if entry["description"].startswith("Rollback to")
-    )
+    *_, smaller = (each["revision"] for each in history if "Rollback to" in each["description"])
     revision, uids = deployed_revision(cluster), namespace.uids(FOURTH)
-    assert_failed(cluster.helm("rollback", "db", smaller, "--timeout=30s"), TIMED_OUT)
+    assert_failed(cluster.helm("rollback", "db", str(smaller), "--timeout=30s"), TIMED_OUT)
     wait_until(lambda: is_draining(namespace), 180, pause=1)
     assert_failed(cluster.helm(*upgrade()), "another operation")
     terminal.follow(PAGE, ROLL_BACK, {"REVISION": revision})

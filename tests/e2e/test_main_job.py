@@ -117,7 +117,9 @@ def test_commands_from_outside_the_cluster(namespace):
 def test_a_pod_can_be_inspected_but_not_copied(namespace, terminal):
     namespace.assert_copy_is_refused(FIRST)
     assert "_dbs.couch" in terminal.follow(TROUBLESHOOTING, "kubectl exec couchdb-0")
-    tools = {"TOOLS": namespace.images["docker.io/library/couchdb"]}
+    keyboard = "<(echo 'ls /proc/1/root/opt/couchdb/data; exit'; sleep 600)"  # it stays open
+    image = namespace.images["docker.io/library/couchdb"]
+    tools = {"TOOLS": image, "-it -- sh": f"-i -- sh < {keyboard}"}
     assert "_dbs.couch" in terminal.follow(TROUBLESHOOTING, "kubectl debug", tools)
 
 
@@ -131,7 +133,8 @@ def test_rehearsals(terminal):
 
     # Helm reads couchdb/couchdb as a folder if there is one, so it needs no repository.
     shutil.copytree(OFFICIAL_CHART, terminal.folder / "couchdb" / "couchdb")
-    values = {"couchdbConfig": {"couchdb": {"uuid": "0123456789abcdef" * 2}}}
+    values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]
+    values["couchdbConfig"]["couchdb"] = {"uuid": "0123456789abcdef" * 2}
     (terminal.folder / "values.yaml").write_text(json.dumps(values))
     terminal.follow(PAGE, "helm template")
     assert "kind: StatefulSet" in (terminal.folder / "couchdb.yaml").read_text()

@@ -21,13 +21,13 @@ class Terminal(Shell):
     def __init__(self, namespace: Namespace, folder: Path) -> None:
         super().__init__(folder / "repository", merges_errors=True)
         self.folder.mkdir()
-        self._programs = folder / "bin"
+        self._programs = folder / "programs"
         self._images = namespace.images
         self.variables = os.environ | {
             "KUBECONFIG": str(folder / "kubeconfig"),
             "RUNNER_TEMP": str(folder),
             "GITHUB_PATH": str(folder / "path"),
-            "PATH": f"{self._programs}:{os.environ['PATH']}",  # as GitHub adds it
+            "PATH": f"{self._programs}:{folder / 'bin'}:{os.environ['PATH']}",  # GitHub adds bin
         }
         (folder / "kubeconfig").write_text(
             namespace.kubectl("config", "view", "--raw", "--flatten")
