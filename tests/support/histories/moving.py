@@ -25,7 +25,6 @@ from tests.support.data.client import Client, over_http, path_of
 from tests.support.data.ledger import Ledger, Write
 from tests.support.running.processes import Running
 from tests.support.running.runs import form_cluster
-from tests.support.setups.documents import paths_by_pod
 from tests.support.setups.nodes import ask, put, send_request
 from tests.support.setups.pod_exec import STDIN
 from tests.support.setups.real_moves import MOVE_SECONDS, create_on, start_move, wait_for_kill
@@ -331,7 +330,16 @@ class Database:
         return {place: answer.json()["uuid"] for place, answer in answers.items() if answer.ok}
 
     def _copies(self) -> list[tuple[str, str]]:
-        return paths_by_pod(self._sandbox, self.name)
+        """Returns the pod and the URL's path of each mapped copy, without the placeholders."""
+        name = path_of(self.name)[1:]
+        shard_map = ask(self._sandbox, FIRST, f"/_node/_local/_dbs/{name}")
+        name += bytes(shard_map["shard_suffix"]).decode()
+        return [
+            (pod, f"/_node/_local/shards%2F{range_}%2F{name}")
+            for range_, owners in shard_map["by_range"].items()
+            for pod, node in self._sandbox.nodes.items()
+            if node.name in owners
+        ]
 
     def _synchronize(self) -> None:
         ask(self._sandbox, FIRST, f"{path_of(self.name)}/_sync_shards", "POST")
