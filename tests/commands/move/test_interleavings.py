@@ -309,7 +309,9 @@ def test_every_action_in_every_phase(real_sandbox, disrupt):
     databases = create_databases(sandbox, ledger)
 
     def reach(phase):
-        wait_until(lambda: any(each.phase >= phase for each in databases.values()), MOVE_SECONDS)
+        """A database that is created again on another pod only seems to have moved."""
+        moving = [each for name, each in databases.items() if "replace" not in name]
+        wait_until(lambda: any(each.phase >= phase for each in moving), MOVE_SECONDS)
 
     def act(action, phase):
         database = databases[f"{action.__name__}-{phase}"]
