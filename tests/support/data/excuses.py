@@ -29,6 +29,7 @@ class Limit(Enum):
     STATUS_202 = "status-202"
     SECURITY_RESET = "security-reset"
     EMPTY_COPIES_ANSWER = "empty-copies-answer"
+    RECREATED_FILE = "recreated-file"
     # moves
     PURGE_UNDONE = "purge-undone"
     WORN_IN_A_FILL = "worn-in-a-fill"

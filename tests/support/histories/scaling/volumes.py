@@ -10,14 +10,14 @@ undo commands, and delete PVCs. This one tries to replace a volume in the middle
 import math
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from unittest.mock import patch
 
 from couchdiscover.commands.volume.command import _confirm
 from couchdiscover_sandbox.couchdb.volume import Volume
 from tests.support.checks.advice import Documents
-from tests.support.checks.promises import Promises
-from tests.support.data.ledger import is_replicated
+from tests.support.checks.promises import Excuse, Promise, Promises
+from tests.support.data.ledger import SECURITY, is_replicated
 from tests.support.histories.limits import said
 from tests.support.histories.player import pod_of
 from tests.support.histories.scaling.actions import Actions
@@ -213,10 +213,11 @@ class VolumeActions(Actions):
         """Runs one command, and checks that it has done what it says."""
         storage, pod = self.storage, words[1] if words[0] == "replace" else ""
         used = storage.volume_of(pod) if storage.is_serving(pod) else None
-        promises, claimed = Promises(self.cluster, ["volume", *words], None), self._begin([words])
+        promises, claimed = Promises(self.cluster, ["volume", *words], None), storage.claimed
+        outdated = self._begin([words])
         self.commands.is_quiet |= "--accept-data-loss" in words
         self.last = result = self.commands.job("volume", *words, "--yes", "--log-level=info")
-        promises.check(result)
+        promises.check(result, [Excuse(Promise.SETTINGS & ~Promise.SECURITY, outdated)])
         self._end([words], [result], claimed)
         log, is_killed = result.err[-1500:], result.code > 128
         is_decided = result.code in (0, 2, 6) or is_killed or EXPECTED.search(result.err)
@@ -241,7 +242,8 @@ class VolumeActions(Actions):
             _confirm(lines, is_given=is_given)
             scheduler.sleep(approval - network.now())
 
-        claimed, self.commands.is_quiet = self._begin(commands), True
+        self._begin(commands)
+        claimed, self.commands.is_quiet = self.storage.claimed, True
         confirming = patch("couchdiscover.commands.volume.command._confirm", confirm_together)
         with scheduler, confirming, patch("time.time", network.wall):
             processes = [
@@ -253,22 +255,38 @@ class VolumeActions(Actions):
             print(f"  {' '.join(words)}: {result.code} {result.err.splitlines()[-1:]}")  # noqa: T201
         self._end(commands, results, claimed)
 
-    def _begin(self, commands: Sequence[Sequence[str]]) -> dict[str, str]:
-        """Excuses what a returning volume has missed, and returns the volume of each pod.
-
-        To the other nodes, it is a pod that was down for long: ``Limit.SETTINGS_NOT_REPAIRED``,
-        ``Limit.WORN_WHILE_AWAY`` and ``Limit.PURGE_UNDONE``.
-        """
-        self._last_words, claimed = commands[0], self.storage.claimed
-        self._replicas = self.cluster.replicas or self._replicas
+    def _begin(self, commands: Sequence[Sequence[str]]) -> set[str]:
+        """Notes what the commands could change. Returns the databases of ``_excuse_absence``."""
+        self._last_words, self._replicas = commands[0], self.cluster.replicas or self._replicas
         attached = _volumes_in([words for words in commands if words[0] == "attach"])
-        for volume in attached.difference(claimed.values()) & self._last_used.keys():
-            for written in self.ledger.databases.values():
-                for name in written.names:
-                    one = written.contents[name]
-                    is_fragile = one.is_worn or one.was_purged or not is_replicated(name)
-                    one.is_abandoned = is_fragile and one.writes[-1].sent > self._last_used[volume]
-        return claimed
+        kept = attached.difference(self.storage.claimed.values()) & self.storage.disks.keys()
+        return {database for volume in kept for database in self._excuse_absence(volume)}
+
+    def _excuse_absence(self, volume: str) -> Iterator[str]:
+        """Gives up what CouchDB does not repair on a returning volume, and yields its databases.
+
+        To the other nodes, its pod was down for long: ``Limit.SETTINGS_NOT_REPAIRED``,
+        ``Limit.WORN_WHILE_AWAY`` and ``Limit.PURGE_UNDONE``. It also lacks the copies that have
+        moved to the pod meanwhile (``Limit.RECREATED_FILE``).
+        """
+        disks, left_at = self.storage.disks, self._last_used.get(volume, 0)
+        pvc = self.cluster.api.get(PV, "", volume)["spec"]["claimRef"]["name"]
+        node = self.cluster.name_of(pvc.removeprefix("data-"))
+        lacking = {
+            shards.name
+            for present in disks.keys() & self.storage.claimed.values()
+            for shards in disks[present].maps()
+            for range_, owners in shards.by_range.items()
+            if node in owners and shards.path(range_) not in disks[volume].shards
+        }
+        for database, written in self.ledger.databases.items():
+            for name, one in written.contents.items():
+                is_missed = bool(one.writes) and one.writes[-1].sent > left_at
+                if is_replicated(name):
+                    one.is_abandoned |= is_missed and (one.is_worn or one.was_purged)
+                elif name != SECURITY and (is_missed or database in lacking):
+                    one.is_abandoned = True
+                    yield database
 
     def _end(
         self, commands: Sequence[Sequence[str]], results: Sequence[Result], claimed: dict[str, str]
