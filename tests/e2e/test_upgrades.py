@@ -260,8 +260,9 @@ def test_a_rollout_stops_no_pod_while_another_is_down(namespace, cluster, reader
 def test_a_new_password_replaces_the_previous_one(namespace, reader):
     previous = secret(namespace, "COUCHDB_PASSWORD")
     assert_no_change_if_failing(reader, "openssl", NEW_PASSWORD)
-    reader.follow(ROTATION, NEW_PASSWORD)  # a second paste must not overwrite the password in use
-    reader.follow(ROTATION, NEW_PASSWORD, "kubectl rollout restart")
+    reader.follow(ROTATION, NEW_PASSWORD)
+    assert "refused the credentials" in reader.fail(ROTATION, NEW_PASSWORD)  # pasted twice
+    reader.follow(ROTATION, "kubectl rollout restart")
     verify_rotation(reader)
     assert reader.follow(ROTATION, "kubectl get secret") == secret(namespace, "COUCHDB_PASSWORD")
     assert secret(namespace, "COUCHDB_FORMER_PASSWORD") == previous
