@@ -30,7 +30,7 @@ SERVICE = "couchdb-http"
 MISSING = "localhost/missing:3.5"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="module", autouse=True)
 def terminal(namespace, folder, client):
     """A shell in a folder with copies of the examples, which name the images to test."""
     client.pod = FIRST
@@ -159,7 +159,7 @@ def test_a_wrong_image_stops_only_one_pod(namespace, terminal):
     assert_one_cluster(namespace, 3)
 
 
-def test_no_count_is_low_after_all_nodes_were_killed(namespace, terminal, client):
+def test_no_count_is_low_after_all_nodes_were_killed(namespace, client):
     client.expect_outage()
     create(namespace, FIRST, "missed")
     namespace.signal_couchdb(SECOND, "STOP")
@@ -170,7 +170,8 @@ def test_no_count_is_low_after_all_nodes_were_killed(namespace, terminal, client
         assert namespace.count_own_documents(SECOND, "missed") == DOCUMENTS + 1  # with the view
     assert namespace.restarts().keys() == {f"{pod}/couchdb" for pod in PODS}
 
-    assert terminal.run("kubectl apply -k examples/cronjob")
+    # After a scheduled run, the controller would delete the test's Job.
+    namespace.apply("cronjob", patch("CronJob", ("add", "/spec/suspend", True)))
     namespace.kubectl("create", "job", "now", "--from=cronjob/couchdiscover")
     namespace.wait_for_job("now").expect(0)
     assert len(namespace.shared_settings()) == 1
