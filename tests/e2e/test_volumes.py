@@ -448,10 +448,13 @@ def test_a_machine_is_drained_without_a_refused_connection(namespace, reader, cl
 @pytest.mark.runs(PAGE, REMOVE_MACHINE, REPLACE, COMPARE)
 def test_a_machine_dies_with_its_volume(namespace, cluster, reader, machines):
     (machine, (pod,)), (running_machine, (survivor, *_)), *_ = machines
+    assert namespace.ask(FIRST, "/single?n=1&q=3", "PUT")["ok"]
     with without_power(namespace, machine, pod):
         assert f"Kubernetes node {machine}" in cluster.helm("test", "db", "--logs").stdout
         reader.fail(PAGE, REMOVE_MACHINE, POD=survivor)
         assert "deletionTimestamp" not in namespace.get("node", running_machine)["metadata"]
+        refusal_to_replace(reader, pod)
+        assert namespace.ask(survivor, "/single", "DELETE")["ok"]
         wait_for_ranges_elsewhere(namespace, "yes")
         refusal_to_replace(reader, survivor)
         reader.follow(PAGE, REMOVE_MACHINE, REPLACE, COMPARE, POD=pod)
