@@ -18,10 +18,11 @@ from tests.support.setups.nodes import (
     stop_pods,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("words", [[], ["--cluster-state=existing"]])
+@pytest.mark.in_ci
 def test_an_empty_first_pod_waits_for_the_earlier_cluster(sandbox, words):
     put(sandbox, "couchdb-0", "/orders")
     put(sandbox, "couchdb-0", "/orders/first?w=3", {})

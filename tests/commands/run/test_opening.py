@@ -10,7 +10,7 @@ from tests.support.running.runs import run
 from tests.support.running.scheduler import Load, Scheduler
 from tests.support.setups.starts import new_nodes
 
-pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+pytestmark = pytest.mark.slow
 
 
 FAILED_BEFORE = {Load.CALM: [13, 34], Load.BUSY: [12, 14, 16, 23, 30], Load.STALLING: [14, 17]}
@@ -41,6 +41,7 @@ def start_images_that_wait_for_up(make_sandbox, load, seed):
 @pytest.mark.parametrize(
     ("load", "seed"), [(load, seed) for load, seeds in FAILED_BEFORE.items() for seed in seeds]
 )
+@pytest.mark.in_ci
 def test_an_image_that_waits_for_up_finds_the_system_databases(make_sandbox, load, seed):
     start_images_that_wait_for_up(make_sandbox, load, seed)
 

@@ -20,7 +20,7 @@ from tests.support.setups.nodes import (
     stop_pods,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
+pytestmark = pytest.mark.slow
 
 
 OLD, NEW = "3.3.3", "3.5.2"
