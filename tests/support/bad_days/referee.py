@@ -21,9 +21,9 @@ from tests.support.bad_days.cluster import ATTEMPTS, Cluster, Start
 from tests.support.bad_days.history import PODS
 from tests.support.bad_days.journal import Journal
 from tests.support.bad_days.limits import excuse_at_start, excuse_of_warning, lasting_excuse
-from tests.support.data.check import Finding, compare, read_values, value_of
+from tests.support.data.check import Finding, compare, value_of
 from tests.support.data.excuses import Limit
-from tests.support.data.ledger import LOCAL, SECURITY, Ledger
+from tests.support.data.ledger import LOCAL, SECURITY, Ledger, Value
 from tests.support.running.processes import MAX_SECONDS
 from tests.support.setups.nodes import USER, send_request
 
@@ -204,14 +204,12 @@ class Referee:
         if not database.existence.exists_since(moment):
             return
         try:
-            values = read_values(partial(self._read, pod), copy.path, keys)
+            values = self._values(pod, copy.path, keys)
         except Unreadable:
             if database.existence.exists_since(moment):
                 raise
         if not database.existence.exists_since(moment):
             return
-        if SECURITY in values and values[SECURITY] != value_of(SECURITY, MEMBERS):
-            values[SECURITY] = None  # the ledger does not know CouchDB's default
         yield from compare(self._ledger, pod, name, values, moment, copy.holders)
 
     def _differing_copies(self) -> list[str]:
@@ -241,6 +239,19 @@ class Referee:
                 first, last = (int(end, 16) for end in span.split("-"))
                 path = "/_node/_local/" + quote(f"shards/{span}/{file}", safe="")
                 yield Copy(path, range(first, last + 1), holders)
+
+    def _values(self, pod: str, path: str, names: Iterable[str]) -> dict[str, Value]:
+        """Reads values from a file or a database. A document's value is the number of its revision,
+        because while we read the bodies, a pod that was Ready too early could catch up."""
+        rows = self._read(pod, f"{path}/_all_docs").get("rows", [])
+        numbers = {row["id"]: int(row["value"]["rev"].split("-")[0]) for row in rows}
+        values: dict[str, Value] = {name: numbers.get(name) for name in names}
+        for name in values:
+            if name.startswith((SECURITY, LOCAL)):
+                body = self._read(pod, f"{path}/{name}")
+                is_default = name == SECURITY and body != MEMBERS
+                values[name] = None if is_default else value_of(name, body)
+        return values
 
     def _read(self, pod: str, path: str) -> Any:
         """Returns a response's body, or {} for status 404. Raises Unreadable for lasting errors."""
