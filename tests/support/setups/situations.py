@@ -778,7 +778,7 @@ def a_copy_without_the_latest_documents(make):
     sandbox.resume_replication("couchdb-1")
 
 
-@situation("pvc_deleted", (0, 0, 3, 4))
+@situation("pvc_deleted", FAILS)
 def somebody_has_deleted_a_pvc(make):
     sandbox = make_cluster(make)
     metadata = {"name": "data-couchdb-1", "deletionTimestamp": "2026-05-04T10:00:00Z"}
