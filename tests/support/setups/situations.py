@@ -935,7 +935,8 @@ def a_run_that_was_killed_during_a_refill(make):
 def a_node_that_has_restarted_closed(make):
     sandbox = make_cluster(make)
     sandbox.node("couchdb-1").start_closed()
-    sandbox.restart("couchdb-1")
+    sandbox.stop("couchdb-1")  # `restart` would reset the configuration, and so open the node
+    sandbox.start("couchdb-1")
     pass_time(sandbox)
     yield sandbox
 
