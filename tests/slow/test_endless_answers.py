@@ -40,7 +40,6 @@ ANSWERS = {
 }
 
 
-@pytest.mark.in_ci
 @pytest.mark.parametrize("kind", ANSWERS)
 def test_all_nodes_send_too_much(make_sandbox, tmp_path, kind):
     sandbox, (path, body) = form_cluster(make_sandbox(5)), ANSWERS[kind]

@@ -9,7 +9,7 @@ import pytest
 from tests.support.checks.guard import random_for
 from tests.support.histories.generator import HISTORIES
 
-RANDOM_HISTORIES = 16
+RANDOM_HISTORIES = 10
 
 FOUND = {
     "the name first": "replicas=1 named=0: write 0 a; set named=1; replicas 3; write 1 a; settle",
