@@ -1128,6 +1128,7 @@ def a_drained_member_that_was_removed_by_hand(make):
     rows = ask(sandbox, "couchdb-0", "/purged/_all_docs")["rows"]
     revisions = {row["id"]: [row["value"]["rev"]] for row in rows}
     ask(sandbox, "couchdb-0", "/purged/_purge", "POST", revisions)
+    pass_time(sandbox)  # CouchDB writes the checkpoints when it replicates the purges
     run(sandbox, "drain", "--replicas=3").expect(0)
     sandbox.scale(3)
     remove_member(sandbox, "couchdb-0", former)
