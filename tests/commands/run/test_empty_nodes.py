@@ -365,12 +365,17 @@ def test_a_lost_volume_is_refilled_before_it_opens(make_sandbox, command, pod):
     assert_opens_again(sandbox, POD)
 
 
-def test_without_waiting_for_copies_only_its_own_pod_opens_a_lost_volume(make_sandbox):
+def test_a_job_that_does_not_wait_for_copies_leaves_a_lost_volume_to_its_pod(make_sandbox):
     sandbox = lost_volume(make_sandbox)
-    sandbox.pause_replication(POD)
-    ended = run(sandbox, "run", "--no-wait-for-copies", QUICK).expect(4)
+    ended = run(sandbox, "run", "--no-wait-for-copies", QUICK)
+    ended.expect(4)
     assert "couchdb-2 to begin the refill of its lost volume" in ended.json["message"]
     assert not is_open(sandbox, POD)
+
+
+def test_a_pod_that_does_not_wait_for_copies_opens_its_lost_volume(make_sandbox):
+    sandbox = lost_volume(make_sandbox)
+    sandbox.pause_replication(POD)
     run(sandbox, "run", "--no-wait-for-copies", QUICK, pod=POD).expect(0)
     assert_opens_again(sandbox, POD, "run", "--no-wait-for-copies", QUICK)
 
