@@ -214,6 +214,16 @@ def test_a_member_with_data_is_gone_for_good(make_sandbox):
 
 
 @pytest.mark.slow
+def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox):
+    sandbox = with_data(make_sandbox, 4)
+    put(sandbox, "couchdb-0", "/single?n=1&q=4")
+    stop_pods(sandbox, "couchdb-3")
+    run(sandbox, *BEFORE, UNREAD, "--timeout=20s").expect(3, "single")
+    ask(sandbox, "couchdb-0", "/single", "DELETE")
+    run(sandbox, *BEFORE, UNREAD).expect(0)
+
+
+@pytest.mark.slow
 def test_one_pod_has_data_and_one_never_started(make_sandbox):
     sandbox = with_data(make_sandbox, 4)
     add_pending_pods(sandbox, 5)
@@ -323,9 +333,6 @@ def test_shard_maps_decide_what_an_unread_pod_takes_with_it(
     assert run(sandbox, *words, "--allow-one-copy").code == allowed
     owners = ask(sandbox, "couchdb-0", f"/_node/_local/_dbs/{database}")["by_node"]
     assert (names[-1] in owners) == (allowed != 0)
-    if allowed != 0:
-        ask(sandbox, "couchdb-0", f"/{database}", "DELETE")
-        run(sandbox, *words).expect(0)
 
 
 @pytest.mark.slow
