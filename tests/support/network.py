@@ -30,13 +30,6 @@ ip route add 10.99.0.0/24 dev lo
 """
 """96 IPv6 addresses on loopback, and the network 10.99.0.0/24, which never answers."""
 
-ONE_ADDRESS = """
-ip link set lo up
-ip addr del 127.0.0.1/8 dev lo
-ip addr add 127.0.0.1/32 dev lo
-"""
-"""Only 127.0.0.1, as on macOS."""
-
 
 def run_there(test: pytest.Item, setup: str) -> None:
     """Runs a test in a network that a script with ``ip`` commands sets up, and reports its outcome.

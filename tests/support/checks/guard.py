@@ -24,8 +24,6 @@ from tests.support.checks.purges import find_checkpoints_of
 from tests.support.running.runs import run
 from tests.support.setups.sandbox import Sandbox
 
-DRAWS = max(1, int(os.environ.get("COUCHDISCOVER_DRAWS", "1")))
-"""The factor by which the slow tests multiply their number of random cases."""
 SEED = os.environ.get("COUCHDISCOVER_SEED", "5")
 
 PERSIST = "x-couch-persist"

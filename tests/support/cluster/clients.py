@@ -8,8 +8,11 @@ import json
 import os
 from collections import Counter
 from contextlib import contextmanager
+from functools import partial
 
 from tests.support.cluster.kubectl import Namespace
+from tests.support.data.check import find_wrong
+from tests.support.data.ledger import Ledger
 from tests.support.manifests.examples import OUR_IMAGE
 from tests.support.waiting import wait_until
 
@@ -27,7 +30,7 @@ options = {"auth": ("shop", "password-of-the-shop"), "timeout": 20}
 for database in itertools.cycle(databases):
     name = f"d{time.time_ns()}"
     try:
-        status = requests.put(f"{url}/{database}/{name}", json={}, **options).status_code
+        status = requests.put(f"{url}/{database}/{name}", json={"value": 1}, **options).status_code
     except requests.RequestException as error:
         status = "refused" if "refused" in str(error) else 0
     print(status, database, name, flush=True)
@@ -117,14 +120,14 @@ class ClientPod:
         if self._log() is not None:
             self._wait_for_a_write()
         writes = self._writes()
-        acknowledged = {(database, name) for status, database, name in writes if status[0] == "2"}
-        assert acknowledged, "the client has written nothing"
-        listed = {
-            (database, row["id"])
-            for database in {database for database, _ in acknowledged}
-            for row in self.namespace.ask(self.pod, f"/{database}/_all_docs")["rows"]
-        }
-        assert acknowledged - listed == set()
+        ledger = Ledger()
+        for status, database, name in writes:
+            if status.startswith("2"):
+                ledger.note(ledger.databases[database].existence, 1)
+                ledger.note(ledger.databases[database].contents[name], 1)
+        assert ledger.existing, "the client has written nothing"
+        wrong = find_wrong(ledger, self.pod, partial(self.namespace.ask, self.pod))
+        assert [*map(str, wrong)] == []
         statuses = Counter(status for status, *_ in writes[self._judged :])
         successes = statuses["201"] + statuses["202"]
         assert self._expects_outage or successes >= 0.8 * statuses.total(), statuses

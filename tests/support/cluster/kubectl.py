@@ -110,9 +110,6 @@ def json_output(job: str) -> Json:
 
 SMALL = ("replace", "/spec/volumeClaimTemplates/0/spec/resources/requests/storage", "1Gi")
 
-UP = {"httpGet": {"path": "/_up", "port": "couchdb"}, "periodSeconds": 5}
-"""The probe that the StatefulSet of the example ``job`` needs with OrderedReady."""
-
 
 def statefulset_patch(policy: str, replicas: int = 3, *operations: tuple[str, str, object]) -> Json:
     """Returns a patch for podManagementPolicy, replicas, and smaller volumes."""
@@ -123,18 +120,6 @@ def statefulset_patch(policy: str, replicas: int = 3, *operations: tuple[str, st
         ("replace", "/spec/replicas", replicas),
         *operations,
     )
-
-
-def job_statefulset_patch(policy: str, replicas: int = 3) -> Json:
-    """Like ``statefulset_patch``, but for the StatefulSet of the example ``job``.
-
-    Its readinessProbe waits for the Job. With OrderedReady, the second pod would therefore never be
-    created, so in that case the patch also replaces the probe.
-    """
-    probe = "/spec/template/spec/containers/0/readinessProbe"
-    if policy != "OrderedReady":
-        return statefulset_patch(policy, replicas)
-    return statefulset_patch(policy, replicas, ("replace", probe, UP))
 
 
 @dataclass(frozen=True)
@@ -284,12 +269,6 @@ class Namespace:
             states[-1].get("message", ""),
             json.loads(results[-1]) if results else {},
         )
-
-    def run_job_again(self) -> JobResult:
-        """Reruns the Job of the example ``job``, with the command from that example's comment."""
-        top = overlay(self.folder, "job/again", [json_output("couchdiscover-again")], self.images)
-        self.kubectl("replace", "--force", "--kustomize", str(top))
-        return self.wait_for_job("couchdiscover-again")
 
     # --- CouchDB ---
 

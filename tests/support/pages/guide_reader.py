@@ -46,11 +46,6 @@ def cluster_shell(namespace: Namespace) -> Shell:
     return Shell(Path.cwd(), os.environ | ours, aliases)
 
 
-def run_block(namespace: Namespace, page: Path, start: str, **variables: str) -> str:
-    """Pastes one block into a new shell, and returns its output. Raises CalledProcessError."""
-    return cluster_shell(namespace).paste(block_of(page, start), **variables).check()
-
-
 class Reader:
     """A shell whose kubectl context is the test's namespace, as scripts in the guides expect."""
 
