@@ -17,7 +17,7 @@ jobs:
         command:
           - .ci/run --all
           - python -m tests.support.search --minutes 120
-          - python -m tests.support.search --minutes 120 -m "random and real" -n 4
+          - python -m tests.support.search --minutes 120 -m "random and real" -n 3
     env:
       COMMAND: ${{ matrix.command }}
       PYTEST_ADDOPTS: --require-real-nodes
