@@ -16,7 +16,7 @@ import pytest
 
 from tests.e2e.cluster.programs import HELM_3
 from tests.support.manifests.deployments import values_file
-from tests.support.manifests.examples import ROOT
+from tests.support.manifests.examples import OUR_IMAGE, ROOT
 from tests.support.manifests.helm import CLUSTER_CHART, TIMED_OUT, assert_failed, to_install
 from tests.support.pages.blocks import block_of
 from tests.support.pages.terminal import Terminal
@@ -79,13 +79,14 @@ def running_only(namespace, *suffixes):
     assert {name for uid, name in hooks().items() if uid not in earlier} == {*suffixes}
 
 
-def with_eager_sidecar(cluster, folder):
+def with_eager_sidecar(namespace, folder):
     """Returns the option for a container that creates ``_users`` as soon as ``/_up`` succeeds."""
     password = {"secretKeyRef": {"name": "db-couchdb", "key": "COUCHDB_PASSWORD"}}
     eager = {
         "name": "eager",
         "restartPolicy": "Always",
-        "image": cluster.couchdb_image,
+        # The page would take CouchDB's own image in this container for the corrected one.
+        "image": namespace.images[f"{OUR_IMAGE}/couchdb"],
         "command": ["bash", "-c", CREATE_USERS],
         "env": [{"name": "PASSWORD", "valueFrom": password}],
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
@@ -119,7 +120,7 @@ def correct_the_image(namespace, terminal, mistake, key, image):
 def test_an_installation_with_a_wrong_image(namespace, cluster, terminal, client, folder):
     """A new pod gets no data in this journey, so that a drain has little to move."""
     mistake = cluster.installation("couchdiscover.rebalance=false")
-    mistake.append(with_eager_sidecar(cluster, folder))
+    mistake.append(with_eager_sidecar(namespace, folder))
     correct_the_image(namespace, terminal, mistake, "image", cluster.couchdb_image)
     client.start()
 

@@ -225,10 +225,11 @@ def read_identity(reader, pod):
     """Follows step 1 of "Keep the UUID and the credentials", and returns the UUID."""
     password = reader.namespace.bash(pod, "printenv COUCHDB_PASSWORD").strip()
     reader.variables |= {"ADMIN": "admin", "PASSWORD": password, "DATABASE": "orders"}
-    uuid, count, secret = reader.follow(MIGRATE, "kubectl port-forward").splitlines()[:3]
+    output = reader.follow(MIGRATE, "kubectl port-forward")
+    uuid, count, secret = re.search(r"uuid: (\w+)\n(\d+)\nsecret: (\w+)", output).groups()
     assert int(count) == reader.namespace.ask(pod, "/orders")["doc_count"]
-    reader.variables["SECRET"] = secret.removeprefix("secret: ")
-    return uuid.removeprefix("uuid: ")
+    reader.variables["SECRET"] = secret
+    return uuid
 
 
 def as_deployment():
@@ -249,7 +250,8 @@ def test_a_deployment_migrates_after_a_wrong_subfolder(namespace, cluster, reade
     """With the settings for browsers from examples/values/notes.yaml."""
     old = start_over_with(namespace, cluster, client, as_deployment())
     session, uuid = log_in(namespace, old), read_identity(reader, old)
-    values = {key: example("values/notes.yaml")[key] for key in ("config", "ingress")}
+    notes = example("values/notes.yaml")
+    values = {key: notes[key] for key in ("config", "ingress", "networkPolicy")}
     values["config"]["couchdb"] = {"uuid": uuid}
     write_my_values(cluster, values)
     reader.variables["NODES"] = "1"

@@ -173,6 +173,7 @@ def test_only_the_pvc_of_the_drained_pod_is_pruned(namespace, terminal):
     # As if a pod had been removed without a drain: it is gone, but no drain has recorded its PVC.
     claim = namespace.get("pvc", f"data-{FOURTH}")
     spec = {key: claim["spec"][key] for key in ("accessModes", "resources")}
+    spec["volumeName"] = "undrained"  # a PVC without a volume has no data to protect
     undrained = claim | {"metadata": {"name": "data-db-couchdb-4"}, "spec": spec, "status": {}}
     namespace.kubectl("create", "--filename=-", text=json.dumps(undrained))
 

@@ -285,11 +285,12 @@ def test_the_page_deletes_only_the_checkpoints_of_a_former_node(newest_or_real, 
     put(sandbox, FIRST, "/a%2Fb/document", {})  # `check` reads no checkpoints in a blank file
     formers, others = [], []
     for pod, path in paths_by_pod(sandbox, "a/b"):
-        # CouchDB 3.5.2 itself deletes a checkpoint whose ID begins with another file's UUID.
+        # CouchDB 3.5.2 itself deletes a checkpoint whose ID begins with another file's UUID, or
+        # whose target has no copy of its range.
         own = f"{path}/_local/purge-mem3-{ask(sandbox, pod, path)['uuid']}"
         former, member, client = f"{own}-{'1' * 32}", f"{own}-{'2' * 32}", f"{path}/_local/client"
         for url, target in ((former, DEAD), (member, sandbox.nodes[FIRST].name), (client, DEAD)):
-            put(sandbox, pod, url, {"target": target, "purge_seq": 0})
+            put(sandbox, pod, url, {"target": target, "range": [0, 2**32 - 1], "purge_seq": 0})
         formers.append((pod, former))
         others += [(pod, member), (pod, client)]
     assert PROBLEM in run(sandbox, "check").problems

@@ -126,8 +126,8 @@ class ClientPod:
                 ledger.note(ledger.databases[database].existence, 1)
                 ledger.note(ledger.databases[database].contents[name], 1)
         assert ledger.existing, "the client has written nothing"
-        wrong = find_wrong(ledger, self.pod, partial(self.namespace.ask, self.pod))
-        assert [*map(str, wrong)] == []
+        wrong = [*find_wrong(ledger, self.pod, partial(self.namespace.ask, self.pod))]
+        assert not wrong, f"{len(wrong)} writes are lost: {wrong[0]}"
         statuses = Counter(status for status, *_ in writes[self._judged :])
         successes = statuses["201"] + statuses["202"]
         assert self._expects_outage or successes >= 0.8 * statuses.total(), statuses
