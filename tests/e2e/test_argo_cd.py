@@ -103,8 +103,8 @@ def test_a_scale_up_finishes_after_a_failed_cronjob(namespace, app):
         return namespace.get("cronjob", "db-couchdiscover")["status"]
 
     namespace.ask(FIRST, MAINTENANCE, "PUT", "nolb")
-    success = datetime.fromisoformat(status()["lastSuccessfulTime"])
-    schedule = f"{max(datetime.now(UTC), success + timedelta(minutes=1)).minute} * * * *"
+    # After a change of the schedule, Kubernetes does not make up for a minute that has begun.
+    schedule = f"{(datetime.now(UTC) + timedelta(seconds=70)).minute} * * * *"
     app.values["couchdiscover"]["cronJob"]["schedule"] = schedule
     patch = json.dumps({"spec": {"schedule": schedule}})
     namespace.kubectl("patch", "cronjob", "db-couchdiscover", "--patch", patch)

@@ -201,8 +201,9 @@ def is_draining(namespace):
 
 
 def assert_the_drain_is_cancelled(namespace):
+    """The moves that have begun are finished, so the pod can be left without data."""
     assert not is_draining(namespace)
-    namespace.assert_data_on(FIRST, 4)
+    assert [len(nodes) for nodes in namespace.ask(FIRST, "/_membership").values()] == [4, 4]
     assert len(namespace.ask(FOURTH, "/everywhere/_all_docs")["rows"]) == DOCUMENTS
 
 
@@ -224,6 +225,7 @@ def test_a_rollback_to_fewer_pods_removes_none_before_its_drain(namespace, clust
     history = json.loads(cluster.succeed("history", "db", "--output=json"))
     *_, smaller = (each["revision"] for each in history if "Rollback to" in each["description"])
     revision, uids = deployed_revision(cluster), namespace.uids(FOURTH)
+    assert namespace.ask(FIRST, "/to-be-moved?q=4", "PUT")["ok"]
     assert_failed(cluster.helm("rollback", "db", str(smaller), "--timeout=30s"), TIMED_OUT)
     wait_until(lambda: is_draining(namespace), 180, pause=1)
     assert_failed(cluster.helm(*upgrade()), "another operation")

@@ -409,5 +409,5 @@ def test_one_snapshot_for_all_pods_is_reported_and_repaired(namespace, cluster, 
     assert namespace.couchdiscover("adopt", "--statefulset=db-couchdb")["exit_code"] == 0
     reader.follow("docs/how-to/volumes.md", "couchdiscover volume replace db-couchdb-3")
     reader.filling_in(NUMBER="2").follow(PROBLEMS, SCALE_WITH_HELM)
-    namespace.wait_for_rollout()
+    namespace.wait_for_rollout("statefulset/db-couchdb")
     assert len(namespace.ask(POD, "/_membership")["all_nodes"]) == 2
