@@ -70,7 +70,7 @@ class Pod:
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
 
-    def start_couchdb(self, home, containers, chart_ini):
+    def start_couchdb(self, home, containers, config_files):
         """Runs the chart's first container, and starts CouchDB as the official image would."""
         folder, local_d = self._folder, str(self._folder / "local.d")
         script = containers["copy-config"]["command"][-1].replace(LOCAL_D, f"{folder}/image")
@@ -83,7 +83,8 @@ class Pod:
             f"[couchdb]\ndatabase_dir = {folder}/data\nview_index_dir = {folder}/data\n"
             f"[log]\nlevel = error\n[chttpd_auth]\nsecret = secret\niterations = 10\n"
         )
-        (folder / "chart.ini").write_text(chart_ini)
+        for name, text in config_files.items():
+            (folder / name).write_text(text)
         (folder / "local.d" / "docker.ini").write_text("[admins]\n{} = {}\n".format(*LOGIN))
         files = [f"{folder}/image.ini", f"{folder}/chart.ini", *sorted(Path(local_d).glob("*.ini"))]
         (flags,) = (v["value"] for v in containers["couchdb"]["env"] if v["name"] == "ERL_FLAGS")
@@ -92,7 +93,8 @@ class Pod:
         )
         self.start(
             f"{home}/bin/couchdb",
-            ERL_FLAGS=flags.replace(LOCAL_D, local_d),
+            ERL_FLAGS=flags.replace("/opt/couchdb/etc", str(folder)),
+            ERL_INETRC=f"{local_d}/inetrc",
             COUCHDB_ARGS_FILE=f"{folder}/vm.args",
             COUCHDB_INI_FILES=" ".join(map(str, [f"{home}/etc/default.ini", *files])),
         )
@@ -140,9 +142,7 @@ def test_the_pods_form_a_cluster(real_home, tmp_path, stack, has_ipv4):
     (tmp_path / "kubeconfig").write_text(kubeconfig(serve_api(objects, stack), "default"))
     pods = [Pod(name, tmp_path / name, stack, has_ipv4=has_ipv4) for name in ADDRESSES]
     for pod in pods:
-        pod.start_couchdb(
-            real_home, containers, objects["ConfigMap/db-couchdb"]["data"]["chart.ini"]
-        )
+        pod.start_couchdb(real_home, containers, objects["ConfigMap/db-couchdb"]["data"])
     wait_until(lambda: all(pod.ask("/") is not None for pod in pods), 90)  # the startup probe
 
     variables = {

@@ -106,7 +106,7 @@ def test_a_damaged_file_on_a_peer_is_refilled(real_sandbox):
     assert str(peer.data) not in str(started.json["warnings"])
     checked = run(sandbox, "check")
     assert checked.reason == "copies_unreadable"
-    assert "move the file" in checked.last_line
+    assert "before you treat a file as damaged" in checked.last_line
 
     file.rename(peer.data.parent / file.name)
     sandbox.replace("couchdb-1")
