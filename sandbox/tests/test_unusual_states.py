@@ -92,10 +92,10 @@ class Difference(NamedTuple):
 KNOWN_DIFFERENCES = [
     # CouchDB responds with 202 unless all members have deleted the shard map. Both mean success.
     Difference("a peer is down", "DELETE /(away|twice)", "202", "200"),
-    # A range without a serving copy is an error either way.
+    # A range without a serving copy is an error either way. The last copy to fail decides which.
     Difference(
         "maintenance of all|both peers are down, maintenance here",
-        r"(GET|PUT) /orders(/_all_docs.*|/_shards|/_purged_infos_limit.*)?",
+        r"(GET|PUT) /(orders|_users)(/_all_docs.*|/_shards|/_purged_infos_limit.*)?",
         "500",
         "412",
     ),

@@ -14,7 +14,6 @@ import requests
 
 from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.real import RealNode
-from couchdiscover_sandbox.release import COUCHDB, chosen_homes, is_older, version_of
 from couchdiscover_sandbox.testbed import API
 from tests.support.manifests.examples import ROOT
 from tests.support.pages.blocks import block_of, linked_sections
@@ -31,7 +30,7 @@ from tests.support.setups.nodes import (
     put,
     send_request,
 )
-from tests.support.setups.releases import RealRelease, real_releases
+from tests.support.setups.releases import real_3_3, real_3_5
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -98,21 +97,12 @@ def assert_nothing_is_missing(sandbox):
         assert send_request(sandbox, pod, "/late/d7").ok
 
 
-def real_3_3(config):
-    """Returns the folder of a real 3.3: from COUCHDB_HOME, or else that of conda-forge."""
-    old = [release for release in real_releases() if is_older(release.version, "3.4")]
-    return (old[0] if old else RealRelease(COUCHDB.version)).find_home(config)
-
-
 @pytest.fixture(params=["simulated", pytest.param("real", marks=pytest.mark.real)])
 def releases(request):
     """CouchDB 3.3 and 3.5, once simulated and once real."""
     if request.param == "simulated":
         return OLD, NEW
-    new = [home for home in chosen_homes() if not is_older(version_of(home), "3.5")]
-    if not new:
-        pytest.skip("needs CouchDB 3.5. Set COUCHDB_HOME to its folder")
-    return real_3_3(request.config), new[0]
+    return real_3_3(request.config), real_3_5()
 
 
 def on_release(make, nodes, release, **options):

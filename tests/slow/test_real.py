@@ -9,7 +9,6 @@ import time
 import pytest
 
 from couchdiscover_sandbox.real import RealNode
-from couchdiscover_sandbox.release import chosen_homes, is_older, version_of
 from tests.support.running.processes import REAL_PASSWORD
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.running.scheduler import run_together
@@ -20,6 +19,7 @@ from tests.support.setups.nodes import (
     has_equal_copies,
     send_request,
 )
+from tests.support.setups.releases import real_3_3, real_3_5
 from tests.support.waiting import wait_until
 
 
@@ -107,13 +107,8 @@ def test_volumes_in_another_namespace_are_adopted_without_partial_reads(real_san
 
 
 @pytest.mark.real
-def test_documents_stay_readable_during_an_upgrade_pod_by_pod(make_sandbox):
-    """If COUCHDB_HOME names two releases, upgrades from the older to the newer."""
-    if len(homes := chosen_homes()) < 2:
-        pytest.skip("COUCHDB_HOME does not name two releases")
-    old, new = homes[:2]
-    if is_older(version_of(new), version_of(old)):
-        old, new = new, old
+def test_documents_stay_readable_during_an_upgrade_pod_by_pod(make_sandbox, pytestconfig):
+    new, old = real_3_5(), real_3_3(pytestconfig)
     sandbox = form_cluster(make_sandbox(3, real=old, password=REAL_PASSWORD))
     create_documents(sandbox, "couchdb-0", "orders")
     for pod in reversed(sandbox.pods):

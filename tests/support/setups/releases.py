@@ -11,6 +11,7 @@ from couchdiscover_sandbox.release import (
     COUCHDB,
     chosen_homes,
     download_couchdb,
+    is_older,
     version_of,
 )
 
@@ -47,6 +48,20 @@ def real_releases() -> list[RealRelease]:
     """Returns the releases in COUCHDB_HOME, or else that of conda-forge. Downloads nothing."""
     chosen = [RealRelease(version_of(home), home) for home in chosen_homes()]
     return chosen or [RealRelease(COUCHDB.version)]
+
+
+def real_3_3(config: pytest.Config) -> Path:
+    """Returns the folder of CouchDB 3.3: from COUCHDB_HOME, or else that of conda-forge."""
+    old = [release for release in real_releases() if is_older(release.version, "3.4")]
+    return (old[0] if old else RealRelease(COUCHDB.version)).find_home(config)
+
+
+def real_3_5() -> Path:
+    """Returns the folder of CouchDB 3.5 from COUCHDB_HOME, or skips the test."""
+    new = [home for home in chosen_homes() if not is_older(version_of(home), "3.5")]
+    if not new:
+        pytest.skip("needs CouchDB 3.5. Set COUCHDB_HOME to its folder")
+    return new[0]
 
 
 @functools.cache
