@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from urllib.parse import quote
 
 import pytest
 import requests
@@ -45,6 +46,8 @@ SIZES = (5, TINY_FILE_DOCUMENTS + 10, STRICT, TINY_FILE_DOCUMENTS + 10, 30)
 """The numbers of documents in the databases. CouchDB fills the copies of those with many."""
 
 REFUSE = "function (doc) { if (doc._id == 'd1') throw({forbidden: 'no longer valid'}) }"
+
+OUTLIVED_FILE = re.compile(rf"{OLD} has a file .*: (shards/\S+/replace_database-\d\.\d+)\. ")
 
 SLOWEST = 14
 """Seconds of the longest upload, which is just within the shortened wait for old requests."""
@@ -255,6 +258,18 @@ class Drains:
         self.started.append(start_move(self.sandbox, "drain", f"--pod={OLD}"))
         return self.started[-1]
 
+    def finish(self, process):
+        """Expects success, after following the advice for a file that has missed its deletion.
+
+        That file stays (``Limit.FILES_STAY``). Once a new database has its name, nothing shows that
+        its documents were deleted on purpose, so the drain refuses (``Limit.PARTIAL_COPY``).
+        """
+        ended = process.wait(MOVE_SECONDS)
+        while match := OUTLIVED_FILE.search(ended.last_line):
+            ask(self.sandbox, OLD, f"/_node/_local/{quote(match[1], safe='')}", "DELETE")
+            ended = self.start().wait(MOVE_SECONDS)
+        ended.expect(0)
+
     def find_warned(self):
         """Returns the databases that any run has named in a warning about purges."""
         text = "".join(process.read("err") for process in self.started)
@@ -274,7 +289,7 @@ def freeze_and_kill_command(drains):
         process.kill()
         process.over.wait()
         end_lease(drains.sandbox)
-    drains.start().wait(MOVE_SECONDS).expect(0)
+    drains.finish(drains.start())
     for process in frozen:
         process.send_signal(signal.SIGCONT)
     for process in frozen:
@@ -287,7 +302,7 @@ def kill_nodes(drains):
         drains.reach(phase)
         drains.sandbox.stop(pod, kill=True)
         drains.sandbox.start(pod)
-    process.wait(MOVE_SECONDS).expect(0)
+    drains.finish(process)
 
 
 def assert_nothing_is_lost(sandbox, ledger, databases):
