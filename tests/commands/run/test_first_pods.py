@@ -4,6 +4,8 @@ Such a pod cannot easily tell a new installation from a lost volume. If it start
 see no databases, and if it waits too long, a new installation never starts.
 """
 
+from contextlib import contextmanager
+
 import pytest
 
 from tests.support.running.runs import run
@@ -62,10 +64,22 @@ def test_pods_form_no_cluster_if_one_must_exist(make_sandbox):
 # --- a first installation with Parallel ---
 
 
+@contextmanager
+def initializing(sandbox):
+    """Keeps all pods from being Ready during the block."""
+    for pod in sandbox.existing.values():
+        pod.initializing = True
+    sandbox.publish()
+    yield
+    for pod in sandbox.existing.values():
+        pod.initializing = False
+    sandbox.publish()
+
+
 @pytest.mark.parametrize("load", Load)
 def test_the_first_pod_waits_while_the_others_join(make_sandbox, load):
     sandbox = make_sandbox(3)
-    with Scheduler(sandbox, load) as scheduler:
+    with initializing(sandbox), Scheduler(sandbox, load) as scheduler:
         first = scheduler.start(pod="couchdb-0")
         scheduler.wait_until(lambda: "couchdb-1, couchdb-2 to join" in first.err.getvalue())
         second = scheduler.start(pod="couchdb-1")
