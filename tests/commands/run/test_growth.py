@@ -291,6 +291,8 @@ def test_the_advice_of_an_empty_pod_leads_to_a_healthy_cluster(case):
         documents = actions.clients.stored()
         assert advice in actions.referee.logs[cluster.unready_pods[0]].json["message"]
         actions.limits.clear()  # nothing excuses a cluster that is not healthy
+        for name, register in actions.clients.ledger.databases["a"].contents.items():
+            register.is_abandoned = ("a", name) not in documents  # only the lost volume had it
         actions.play("follow")
         actions.play("settle")
         assert cluster.ready_pods == [FIRST, SECOND, THIRD]
