@@ -369,6 +369,7 @@ class History:
     def __init__(self, sandbox: Sandbox, *databases: Database, patches: str = "") -> None:
         self.sandbox, self.databases = form_cluster(sandbox), databases
         self._patches = f"seed_small_files {patches}"
+        self._compacts = True
         for pod in sandbox.pods:  # an index is otherwise saved only 5 s after an update
             put(sandbox, pod, "/_node/_local/_config/query_server_config/commit_freq", "0")
         with ThreadPoolExecutor() as threads:
@@ -401,6 +402,12 @@ class History:
         if "Pause the purges" in log:
             ended = self.start(*words, "--copy-files").wait(MOVE_SECONDS)
             log += ended.err
+        if "Pause the purges" in ended.err:
+            # No client has purged. But during a fill, each compaction by CouchDB 3.5.2 drops the
+            # oldest blank purge, and the new copy can send it back, which counts as a purge.
+            self._compacts = False
+            ended = self.start(*words, "--copy-files").wait(MOVE_SECONDS)
+            log, self._compacts = log + ended.err, True
         ended.expect(0)
         refusals = re.findall("Cannot copy .*", log)
         assert all("has had purges" in line for line in refusals)
@@ -417,10 +424,14 @@ class History:
         pauses = {}
         for database in self.databases:
             clients = database.clients
-            every_second = clients.read_view, clients.follow, database.compact_some
+            every_second = clients.read_view, clients.follow, partial(self._compact, database)
             pauses |= {clients.change: 0.3, **dict.fromkeys(every_second, 1)}
         with repeating(pauses):
             yield
+
+    def _compact(self, database: Database) -> None:
+        if self._compacts:
+            database.compact_some()
 
     def take_each_node_down(self) -> None:
         """Lets each node miss some writes, which only internal replication can bring."""
