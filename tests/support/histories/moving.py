@@ -282,7 +282,10 @@ class Database:
         for name, revision in certain.items():
             if revision and revision not in clients.followed.get(name, ()):
                 faults.append(f"the feed has skipped {name}")
-        assert len(certain) > 0.9 * len(clients.documents), "too little was acknowledged"
+        # How many new documents get only status 202 depends on how long the moves take.
+        others = {name for name in clients.documents if not name.startswith("new-")}
+        if len(others - certain.keys()) > len(others) / 10 or certain.keys() <= others:
+            faults.append("too little was acknowledged")
         return faults
 
     def leftovers(self) -> list[str]:
