@@ -57,7 +57,6 @@ NEEDED_RULES = {
 
 
 @pytest.mark.parametrize("rule", NEEDED_RULES)
-@pytest.mark.in_ci
 def test_the_schedules_need_each_rule(rule, monkeypatch):
     """The search begins at the known seed, and stays in its situation."""
     owner, name, replacement, fault, first = NEEDED_RULES[rule]

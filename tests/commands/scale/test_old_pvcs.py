@@ -156,8 +156,12 @@ def test_healthy_pod_and_a_peer_that_missed_the_scale_up(policy, hook, event):
             cluster.heal()
         began = cluster.network.now()
         start(cluster, 5)
-        assert cluster.ready_pods == cluster.pods
-        assert cluster.network.now() - began < 90, "it has waited for the timeout"
+        if event in ("restart", "cold start"):
+            assert cluster.ready_pods == cluster.pods
+            assert cluster.network.now() - began < 90, "it has waited for the timeout"
+        else:  # the restarted node stays closed while it is cut off, but must hold up no other
+            assert {*cluster.pods} - {*cluster.ready_pods} <= {"couchdb-1"}
+            assert actions.commands.logs["couchdb-4"].json["elapsed_seconds"] < 90
 
 
 @pytest.mark.parametrize("history", ["", "before 3"])
