@@ -97,6 +97,7 @@ class Clients:
         with self._writing:
             if names := self._certain(names):
                 self._client.purge(self._database, names)
+                print(f"{time.strftime('%X')} purged from {names[0]} to {names[-1]}")  # noqa: T201
             return self._certain(names)
 
     def create_again(self, names: list[str]) -> None:
@@ -252,8 +253,12 @@ class Database:
         time.sleep(1)
 
     def wait_for_checkpoints(self) -> None:
-        """Waits until no replication is under way that could bring a purged document back."""
+        """Waits until the copies are right, and have replicated to each other."""
         assert self._lasting_wrong_revisions(SETTLING_SECONDS) == []
+        self.wait_for_replication()
+
+    def wait_for_replication(self) -> None:
+        """Waits until no replication is under way that could bring a purged document back."""
         self._synchronize()
 
         def backlog(pod: str) -> int:
@@ -411,6 +416,8 @@ class History:
             self._compacts = False
             ended = self.start(*words, "--copy-files").wait(MOVE_SECONDS)
             log, self._compacts = log + ended.err, True
+        # After a failure, this shows which purges came during a move.
+        print(re.sub(".* DEBUG .*\n", "", log))  # noqa: T201
         ended.expect(0)
         refusals = re.findall("Cannot copy .*", log)
         assert all("has had purges" in line for line in refusals)
@@ -440,6 +447,8 @@ class History:
         """Lets each node miss some writes, which only internal replication can bring."""
         pods, all_clients = self.sandbox.pods, [database.clients for database in self.databases]
         for pod in reversed(pods):
+            for database in self.databases:
+                database.wait_for_replication()  # a new copy first offers all its documents
             for clients in all_clients:
                 clients.pods = [other for other in pods if other != pod]
             self.sandbox.stop(pod)
