@@ -94,6 +94,7 @@ def execute(order: dict[str, Any]) -> NoReturn:
     else:
         accelerate(pauses)
     if names := os.environ.pop("TEST_PATCHES", "").split():
+        sys.path.append(str(Path(__file__).parents[3]))  # the patches import from `tests`
         patches = runpy.run_path(str(Path(__file__).with_name("patches.py")))
         for name in names:
             patches[name]()
