@@ -58,7 +58,7 @@ def resize(real_sandbox):
             options = f"size={size}m" if is_new else f"remount,size={size}m"
             command = ["mount", "-t", "tmpfs", "-o", options, "disk", str(node.data)]
             if subprocess.run(command, check=False).returncode:
-                pytest.skip("only root can mount a file system")
+                pytest.skip("needs the right to mount a small file system")
             if is_new:
                 mounts.callback(subprocess.check_call, ["umount", "--lazy", str(node.data)])
 

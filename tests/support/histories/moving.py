@@ -258,7 +258,10 @@ class Database:
         self.wait_for_replication()
 
     def wait_for_replication(self) -> None:
-        """Waits until no replication is under way that could bring a purged document back."""
+        """Waits until CouchDB has no replications queued, which could bring a purged document back.
+
+        CouchDB does not count the first batch of a replication, so one can still be running.
+        """
         self._synchronize()
 
         def backlog(pod: str) -> int:
