@@ -219,6 +219,40 @@ def test_a_purge_makes_a_fill_begin_again(make_sandbox, before, burst, keep_comi
     assert_all_copies_have(sandbox, 30 - before)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("real", "blank", "listing", "begins_again"),
+    [
+        (0, 1, None, False),
+        (1, 1, None, True),
+        (1, LIMIT, None, True),  # the compaction then forgets the real purge
+        pytest.param(1, 0, Response(200, {"purged_infos": []}), True, id="no copy has responded"),
+    ],
+)
+def test_only_a_purge_that_is_known_to_be_blank_lets_a_fill_go_on(
+    make_sandbox, real, blank, listing, begins_again
+):
+    """CouchDB 3.5.2 can drop a blank purge in a compaction, and then gets it from the new copy."""
+    sandbox, first_file = before_a_third_copy(make_sandbox), list[str]()
+
+    def purge_and_compact(pod, request):
+        if is_copying_values(pod, request) and not first_file:
+            first_file.append(files_of(sandbox)[NEW].uuid)
+            for number in range(real):
+                purge(sandbox, f"d{10 + number}")
+            for file in (files_of(sandbox)[FIRST], files_of(sandbox)[SECOND]):
+                for number in range(blank):
+                    file.purge(f"_design/couchdiscover-blank-{number}", [], f"{number:032}")
+                del file.purges[:-LIMIT]
+        return listing if request.path.endswith("/_purged_infos") else None
+
+    intercept(sandbox, purge_and_compact)
+    ended = run(sandbox, "rebalance").expect(0)
+    assert (files_of(sandbox)[NEW].uuid not in first_file) is begins_again
+    assert "Documents were purged" in ended.err or not real
+    assert_all_copies_have(sandbox, 29 - real)
+
+
 def test_a_document_that_a_purge_has_overtaken_in_the_fill_reaches_the_new_copy(make_sandbox):
     """The new copy gets the document that was created again first, and its purge afterwards."""
     sandbox = before_a_third_copy(make_sandbox)

@@ -14,21 +14,52 @@ from couchdiscover.cluster.copy_states import Reading
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.apply.files import delete_unmapped
 from couchdiscover.commands.move.apply.redirects import stop_fills
+from couchdiscover.commands.move.results import warn_of_purges
 from couchdiscover.couch.answers import CouchFailure
-from couchdiscover.couch.shards import Transfer
+from couchdiscover.couch.shards import Copy, Transfer
+
+LISTS_PURGES = (3, 4)
+"""The first release of CouchDB with ``_purged_infos``."""
 
 
-def has_new_purges(source: Reading, known: int) -> bool:
-    """Whether a client has purged since the source had ``known`` purges, which is 0 if unknown."""
-    # A compaction can make the count fall back to 0.
-    return source.counts.purges != known if known else source.has_had_purges
+def lists_purges(context: MoveContext) -> bool:
+    """Whether all nodes can say which purges they remember."""
+    return all(node.release >= LISTS_PURGES for node in context.observation.nodes)
+
+
+def has_new_purges(context: MoveContext, source: Copy, reading: Reading, known: int) -> bool:
+    """Whether a client could have purged since the source had ``known`` purges (0 if unknown).
+
+    Raises CouchFailure.
+    """
+    if not known:
+        return reading.has_had_purges  # a compaction can make the count fall back to 0
+    added = reading.counts.purges - known
+    return added != 0 and not _are_blank(context, source, reading, added)
+
+
+def _are_blank(context: MoveContext, source: Copy, reading: Reading, added: int) -> bool:
+    """Whether the source's last ``added`` purges are known to name no revision.
+
+    While the shard map lists a placeholder, each compaction by CouchDB 3.5.2 drops the oldest purge
+    (``copy_purge_info`` in src/couch/src/couch_bt_engine_compactor.erl). That is one of our blank
+    ones (``purges.py``), which the new copy then sends back, so that it is counted again.
+    """
+    if added < 0 or reading.info is None or not lists_purges(context):
+        return False
+    # The list silently leaves out copies that are unreachable or in maintenance mode.
+    reader = context.readers.of_node(source.node)
+    listed = reader.count_purges(source.file, partitioned=reading.info.is_partitioned)
+    # The oldest purges are forgotten first, so a list with more than ``added`` has all new ones.
+    return not listed.real and listed.blank > added and reader.up() == "ok"
 
 
 def require_no_purges(context: MoveContext, sources: Mapping[Transfer, Reading]) -> None:
     """Deletes a target whose source has had a new purge, and then raises CouchFailure."""
     fills = context.journal.fills
     for (source, target), reading in sources.items():
-        if has_new_purges(reading, fills.single_source[target].purges):
+        if has_new_purges(context, source, reading, fills.single_source[target].purges):
+            context.warn(warn_of_purges([Transfer(source, target)]))
             stop_fills(context.readers, fills.running)
             delete_unmapped(context, target)
             raise CouchFailure(f"{source.file.path} has had a purge, so its copy begins again")
