@@ -35,6 +35,7 @@ from couchdiscover.output.progress import Progress, Work
 from couchdiscover_sandbox.couchdb import Node
 from couchdiscover_sandbox.http import Response
 from tests.support.data.client import FALSE_CONFLICT
+from tests.support.data.undone_purges import Sample, has_undone_purge
 from tests.support.histories.generator import HISTORIES
 from tests.support.histories.player import kind_of
 from tests.support.histories.scaling.actions import Actions
@@ -287,3 +288,18 @@ def test_a_pod_that_is_ready_despite_a_problem_is_found_and_the_history_shrunk(m
         HISTORIES.play(history)
     shortest = HISTORIES.shrink(history, kind_of(raised.value))
     assert shortest == "replicas=1 named=0: write 0 a; replicas 3"
+
+
+@pytest.mark.in_ci
+@pytest.mark.parametrize(
+    ("sent", "seqs", "is_excused"),
+    [
+        (1.5, [25, 30], True),
+        (1.5, [25, 5], False),  # a copy has never applied the purge
+        (1.5, [25, 45], False),  # it had forgotten the purge when the revision returned
+        (0.5, [25, 30], False),  # no copy is known to be older than the purge
+    ],
+)
+def test_a_purge_is_excused_only_if_all_copies_remembered_it(sent, seqs, is_excused):
+    samples = [Sample(1, 10, 7), Sample(2, 20, 8), Sample(3, 40, 1008)]
+    assert has_undone_purge(sent, [(samples, seq) for seq in seqs]) is is_excused

@@ -1,11 +1,7 @@
 """Histories of moves on real nodes, and faults that they must reveal.
 
 Clients write, delete and purge, and create purged documents again, while any copy can be compacted.
-
-Run these on a quiet machine. CouchDB undoes a purge that coincides with an internal replication of
-its document (findings/couchdb-brings-purged-documents-back.sh), which a busy machine makes likely.
-The referee then finds a purged revision on all copies. It does not excuse that, because a new copy
-that has missed a purge would look the same.
+The referee excuses only a purge that CouchDB itself has undone (``data/undone_purges.py``).
 """
 
 from functools import partial

@@ -10,7 +10,8 @@ import random
 import re
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -22,7 +23,9 @@ from couchdiscover.couch.shards import has_hash
 from couchdiscover.net.workers import batches
 from couchdiscover_sandbox.real import RealNode
 from tests.support.data.client import Client, over_http, path_of
+from tests.support.data.excuses import Limit
 from tests.support.data.ledger import Ledger, Write
+from tests.support.data.undone_purges import Sample, has_undone_purge
 from tests.support.running.processes import Running
 from tests.support.running.runs import form_cluster
 from tests.support.setups.nodes import ask, put, send_request
@@ -68,6 +71,8 @@ class Clients:
         """The revisions that the feed has shown."""
         self.conflicts = set[str]()
         """The documents that also have the revision ``CONFLICT``."""
+        self.purges: dict[str, tuple[str, float]] = {}
+        """For each document, the last revision that was purged, and when the request was sent."""
         self.faults: list[str] = []
         self.purges_often = True
         """Whether the everyday changes include purges, which keep a move from ending."""
@@ -96,6 +101,8 @@ class Clients:
         """Purges documents, and returns those whose purge was acknowledged."""
         with self._writing:
             if names := self._certain(names):
+                now = time.monotonic()
+                self.purges |= {name: (self.documents[name].revision, now) for name in names}
                 self._client.purge(self._database, names)
                 print(f"{time.strftime('%X')} purged from {names[0]} to {names[-1]}")  # noqa: T201
             return self._certain(names)
@@ -130,6 +137,7 @@ class Clients:
         with self._writing:
             self.write(self._resolved)
             names = self._resolved = self._certain(sorted(self.conflicts))[:count]
+            self.purges |= dict.fromkeys(names, (CONFLICT, time.monotonic()))
             if names and self._send("/_purge", {name: [CONFLICT] for name in names}):
                 self.conflicts.difference_update(names)
             for name in self.conflicts.intersection(names):
@@ -199,6 +207,8 @@ class Database:
         """Without ``purges``, no client ever purges, so that the copies can be seeded."""
         self.name, self.has_purges = f"shop/{name}$", purges
         self._pods_by_range, self._is_compacting = pods_by_range, False
+        self._samples = defaultdict[str, list[Sample]](list)
+        """The states of each file, by its UUID."""
 
     def create(self, sandbox: Sandbox) -> None:
         """Writes the documents, and makes the first purges."""
@@ -221,6 +231,7 @@ class Database:
             clients.purge_conflicts(0)
             self.wait_for_checkpoints()
         self._read_views("by")
+        self.files()  # for a first sample
         for pod, path in self._copies()[1:] if self.has_purges else ():
             ask(sandbox, pod, f"{path}/_compact", "POST", {})  # it now remembers fewer purges
 
@@ -315,8 +326,11 @@ class Database:
     def _wrong_revisions(self) -> list[str]:
         """Compares revisions instead of values, which would show no conflict and no tombstone."""
         faults, by_path = list[str](), dict[str, dict[str, list[str]]]()
-        for pod, path in self._copies():
-            rows = ask(self._sandbox, pod, f"{path}/_changes?style=all_docs")["results"]
+        changes = {
+            (pod, path): ask(self._sandbox, pod, f"{path}/_changes?style=all_docs")["results"]
+            for pod, path in self._copies()
+        }
+        for (pod, path), rows in changes.items():
             leaves = {row["id"]: sorted(leaf["rev"] for leaf in row["changes"]) for row in rows}
             if by_path.setdefault(path, leaves) != leaves:
                 faults.append(f"unequal revisions in {path} on {pod}")
@@ -324,9 +338,23 @@ class Database:
                 wanted = [CONFLICT] if name in self.clients.conflicts else []
                 wanted += filter(None, [register.revision])
                 found = leaves.get(name, [])
-                if _stores(path, name) and register.is_certain and found != wanted:
+                if found == wanted or not (_stores(path, name) and register.is_certain):
+                    continue
+                purged, sent = self.clients.purges.get(name, ("", 0))
+                if found == sorted([purged, *wanted]) and self._is_undone(name, sent, changes):
+                    print(f"{Limit.PURGE_UNDONE}: {name} on {pod}")  # noqa: T201
+                else:
                     faults.append(f"wrong revisions of {name} on {pod}: {found}, not {wanted}")
         return faults
+
+    def _is_undone(self, name: str, sent: float, changes: Mapping[tuple[str, str], Any]) -> bool:
+        copies = [
+            (self._samples[ask(self._sandbox, *copy)["uuid"]], row["seq"])
+            for copy, rows in changes.items()
+            for row in rows
+            if row["id"] == name
+        ]
+        return has_undone_purge(sent, copies)
 
     # --- the copies ---
 
@@ -336,9 +364,14 @@ class Database:
 
     def files(self) -> dict[tuple[str, str], str]:
         """Returns the UUID of each file, mapped or not, by its pod and the path of its URL."""
-        places = itertools.product([*self._sandbox.existing], {path for _, path in self._copies()})
-        answers = {place: send_request(self._sandbox, *place) for place in places}
-        return {place: answer.json()["uuid"] for place, answer in answers.items() if answer.ok}
+        uuids, paths = {}, {path for _, path in self._copies()}
+        for place in itertools.product([*self._sandbox.existing], paths):
+            if (answer := send_request(self._sandbox, *place)).ok:
+                info = answer.json()
+                uuids[place] = info["uuid"]
+                sample = Sample(time.monotonic(), info["update_seq"], info["purge_seq"])
+                self._samples[info["uuid"]].append(sample)
+        return uuids
 
     def _copies(self) -> list[tuple[str, str]]:
         """Returns the pod and the URL's path of each mapped copy, without the placeholders."""
@@ -380,7 +413,6 @@ class History:
     def __init__(self, sandbox: Sandbox, *databases: Database, patches: str = "") -> None:
         self.sandbox, self.databases = form_cluster(sandbox), databases
         self._patches = f"seed_small_files {patches}"
-        self._compacts = True
         for pod in sandbox.pods:  # an index is otherwise saved only 5 s after an update
             put(sandbox, pod, "/_node/_local/_config/query_server_config/commit_freq", "0")
         with ThreadPoolExecutor() as threads:
@@ -413,12 +445,6 @@ class History:
         if "Pause the purges" in log:
             ended = self.start(*words, "--copy-files").wait(MOVE_SECONDS)
             log += ended.err
-        if "Pause the purges" in ended.err:
-            # No client has purged. But during a fill, each compaction by CouchDB 3.5.2 drops the
-            # oldest blank purge, and the new copy can send it back, which counts as a purge.
-            self._compacts = False
-            ended = self.start(*words, "--copy-files").wait(MOVE_SECONDS)
-            log, self._compacts = log + ended.err, True
         # After a failure, this shows which purges came during a move.
         print(re.sub(".* DEBUG .*\n", "", log))  # noqa: T201
         ended.expect(0)
@@ -437,14 +463,10 @@ class History:
         pauses = {}
         for database in self.databases:
             clients = database.clients
-            every_second = clients.read_view, clients.follow, partial(self._compact, database)
+            every_second = clients.read_view, clients.follow, database.compact_some
             pauses |= {clients.change: 0.3, **dict.fromkeys(every_second, 1)}
         with repeating(pauses):
             yield
-
-    def _compact(self, database: Database) -> None:
-        if self._compacts:
-            database.compact_some()
 
     def take_each_node_down(self) -> None:
         """Lets each node miss some writes, which only internal replication can bring."""
