@@ -50,6 +50,14 @@ UPGRADE_AS_IT_IS = ("upgrade", "db", str(CLUSTER_CHART), "--reuse-values")
 CHEAP_HASHES = "config.chttpd_auth.iterations=10"
 """Saves the time that CouchDB spends on the password at each of the many restarts."""
 
+TELL_PEERS_THE_SECRET = r"""
+while sleep 1; do
+  curl --config <(echo "user = \"$COUCHDB_USER:$COUCHDB_PASSWORD\"") --request PUT --data @- \
+    localhost:5984/_node/_local/_config/chttpd_auth/secret <<<"\"$COUCHDB_SECRET\""
+done </dev/null &>/dev/null &
+"""
+"""Makes certain what otherwise happens by chance: a restarted peer learns this pod's secret."""
+
 
 @pytest.fixture
 def other_image(namespace):
@@ -165,6 +173,7 @@ def test_a_new_session_secret_ends_all_sessions(namespace, reader):
     session = "Cookie: " + re.findall(r"AuthSession=[^;]+", namespace.bash(FIRST, LOG_IN))[0]
     assert FIRST in accepting(namespace, session)
     assert_no_change_if_failing(reader, "openssl", "secret=")
+    namespace.bash(FIRST, TELL_PEERS_THE_SECRET)
     reader.follow(ROTATION, "secret=")
     verify_rotation(reader)
     assert set(setting(namespace, "chttpd_auth/secret")) == {secret(namespace, "COUCHDB_SECRET")}
