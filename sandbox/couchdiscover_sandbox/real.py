@@ -99,6 +99,9 @@ class RealNode:
     Raises NoReleaseError.
     """
 
+    schedulers = 2
+    """How many processors a node uses."""
+
     def __init__(
         self,
         network: RealNetwork,
@@ -334,8 +337,8 @@ class RealNode:
             "-start_epmd false",
             f"-erl_epmd_port {self.network.port}",
             f"-kernel inet_dist_use_interface {_tuple(self.address)}",
+            f"+S {self.schedulers}:{self.schedulers}",
             # Several nodes share a machine, so a waiting scheduler must not spin.
-            "+S 2:2",
             "+sbwt none",
             "+sbwtdcpu none",
             "+sbwtdio none",

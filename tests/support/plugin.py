@@ -15,6 +15,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from couchdiscover_sandbox.http import Loop
+from couchdiscover_sandbox.real import RealNode
 from tests.support.ids import id_of
 from tests.support.network import INSIDE, run_there
 from tests.support.pages.blocks import blocks_left_out, fetched
@@ -48,6 +49,11 @@ the other tests.
 """
 
 gc.set_threshold(50_000)  # simulations create many objects that live for one request
+
+RealNode.schedulers = 1  # a request then costs a third less processor time
+
+QUICK_LOGINS = {"iterations": "10"}
+"""Settings of ``[chttpd_auth]``. CouchDB's default costs half a second at each start of a node."""
 
 # Hypothesis gets no time limit, since a busy machine is no failure.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -222,7 +228,16 @@ def real_home(request: pytest.FixtureRequest) -> Path:
 def _of_release(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
     if isinstance(request.param, str):
         return functools.partial(make_sandbox, version=request.param)
-    return functools.partial(make_sandbox, real=_find_home(request), password=REAL_PASSWORD)
+    make = functools.partial(make_sandbox, real=_find_home(request), password=REAL_PASSWORD)
+    if not request.node.get_closest_marker("moves"):
+        return make
+
+    def make_with_quick_logins(*arguments: Any, ini: Any = None, **options: Any) -> Sandbox:
+        ini = ini or {}
+        logins = {"chttpd_auth": QUICK_LOGINS | ini.get("chttpd_auth", {})}
+        return make(*arguments, ini=ini | logins, **options)
+
+    return make_with_quick_logins
 
 
 def _find_home(request: pytest.FixtureRequest) -> Path:

@@ -129,5 +129,5 @@ def test_both_restores_after_a_scale_up_and_a_scale_down(make_sandbox):
 
 @pytest.mark.moves
 def test_both_restores_on_real_nodes(real_sandbox):
-    sandbox = with_data(real_sandbox, 3, ini={"chttpd_auth": {"iterations": "10"}})
+    sandbox = with_data(real_sandbox, 3)
     restore_both_ways_after_scaling(with_short_waits(sandbox))

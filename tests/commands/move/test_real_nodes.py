@@ -28,7 +28,7 @@ SETTLED_SECONDS = 15
 
 
 def test_a_busy_document_stays_deleted_while_its_copy_waits_for_a_larger_one(real_sandbox):
-    ini = {"chttpd_auth": {"iterations": "10"}, "mem3": {"sync_batch_count": "1"}}
+    ini = {"mem3": {"sync_batch_count": "1"}}
     sandbox, databases = form_cluster(real_sandbox(2, ini=ini)), ("tiny", "pushed")
     configure(sandbox, sandbox.pods, "cluster/n", "2")
     for name in (*databases, "large"):

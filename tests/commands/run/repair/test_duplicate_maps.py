@@ -200,7 +200,7 @@ def test_a_node_that_has_only_its_own_revision_can_join(make_sandbox):
 @pytest.mark.slow
 def test_real_nodes_need_no_operator_for_a_duplicate(real_sandbox):
     """One database with a duplicate is deleted, and the other one is moved."""
-    sandbox = form_cluster(real_sandbox(4, ini={"chttpd_auth": {"iterations": "10"}}))
+    sandbox = form_cluster(real_sandbox(4))
     for database in ("orders", "deleted"):
         path = f"/_node/_local/_dbs/{database}"
         put(sandbox, "couchdb-0", f"/{database}?q=4")
