@@ -213,11 +213,16 @@ def e2e(session: nox.Session) -> None:
 
 
 def _test_on_cluster(session: nox.Session) -> None:
-    """Runs tests/e2e beside a cluster, one test at a time. Arguments after `--` go to pytest."""
-    options = ["-o", "testpaths=tests/e2e", "-m", "e2e", "-n", "0", "--verbose", "--durations=10"]
-    pytest = ["pytest", *options, *session.posargs]
+    """Runs tests/e2e beside a cluster, three journeys at a time. Arguments after `--` go to pytest.
+
+    The files keep their order, because the last one ends with steps that wait for all others.
+    """
+    options = ["-o", "testpaths=tests/e2e", "-m", "e2e", "--verbose", "--durations=10"]
+    side_by_side = ["-n", "3", "--dist=loadfile", "--no-loadscope-reorder"]
+    pytest = ["pytest", *options, *side_by_side, *session.posargs]
     session.run(
         *("python", "-m", "tests.e2e.cluster", *pytest),
+        env={"E2E_VM_ARGS": "+S 1:1"},  # one scheduler needs a third less processor time
         interrupt_timeout=CLEAN_UP_SECONDS,
     )
 

@@ -2,12 +2,14 @@
 
 An installation takes a minute, so each file is one *journey*: its tests are steps that follow one
 another in one namespace. Each step ends by reading what the client has written, and a failed step
-ends its journey.
+ends its journey. Several journeys share the cluster, so a step that disturbs other namespaces must
+use the fixture ``whole_cluster``.
 
 With E2E_NAMESPACE, a journey uses that namespace and leaves it in place. So you can repeat a failed
 step with ``-k``, without the steps before it.
 """
 
+import fcntl
 import json
 import os
 import secrets
@@ -57,6 +59,20 @@ def images() -> dict[str, str]:
     if missing:
         pytest.skip(f"needs a cluster and images (nox -s e2e). Not set: {', '.join(missing)}")
     return {name: os.environ[variable] for name, variable in IMAGES.items()}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def cluster_lock(tmp_path_factory):
+    """A file that each running journey locks, in the folder that pytest's workers share."""
+    with (tmp_path_factory.getbasetemp().parent / "cluster.lock").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        yield file
+
+
+@pytest.fixture
+def whole_cluster(cluster_lock):
+    """Waits until no other journey runs, and lets none begin until this one has ended."""
+    fcntl.flock(cluster_lock, fcntl.LOCK_EX)
 
 
 def _namespace(suffix, images, folder):

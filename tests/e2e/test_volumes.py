@@ -138,7 +138,7 @@ def wait_for_ranges_elsewhere(namespace, answer):
         pods = namespace.couchdiscover("check", "-s", "db-couchdb")["unavailable_pods"]
         return [pod["ranges_elsewhere"] for pod in pods]
 
-    wait_until(lambda: answers() == [answer], 300)
+    wait_until(lambda: answers() == [answer], 300, pause=2)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -387,7 +387,7 @@ def test_a_pvc_that_no_drain_has_emptied_is_not_pruned(namespace, reader):
 
 
 @pytest.fixture
-def machines(namespace, reader):
+def machines(namespace, reader, whole_cluster):
     """Returns the pods by their Kubernetes nodes, from the emptiest, and uncordons these later."""
     pods = defaultdict(list)
     for pod in PODS:

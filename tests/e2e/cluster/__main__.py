@@ -7,6 +7,8 @@ cache folder. It uses kind if that works with Docker or Podman, and otherwise pa
 If E2E_DIST names a folder, it packages both charts there, and the tests install these packages. The
 archives of the images stay there, too.
 
+E2E_VM_ARGS is a further line for vm.args in the stand-in for CouchDB's image.
+
 For the test of an upgrade, E2E_RELEASED names a folder with the files of the commit ``RELEASED``,
 and their image is ``$E2E_IMAGE-released``. Both are missing in a clone without that commit.
 

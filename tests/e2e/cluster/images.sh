@@ -48,7 +48,7 @@ couchdb_image() { # has the paths, the user, the ports and the command of the of
     printf '[chttpd]\nbind_address = any\n' >"$home/etc/default.d/10-listen.ini"
     sed -i -E '/^#|^-name |inet_dist_|^-setcookie/d' "$home/etc/vm.args" # the entrypoint takes a comment's name for real
     # All pods share a few cores, so a waiting scheduler must not spin.
-    printf '%s\n' '' '-kernel inet_dist_listen_'{min,max}' 9100' '+sbwt'{,dcpu,dio}' none' >>"$home/etc/vm.args"
+    printf '%s\n' '' '-kernel inet_dist_listen_'{min,max}' 9100' '+sbwt'{,dcpu,dio}' none' "${E2E_VM_ARGS:-}" >>"$home/etc/vm.args"
     echo 'couchdb:x:5984:5984::/opt/couchdb:/bin/bash' >>"$root/etc/passwd"
     echo 'couchdb:x:5984:' >>"$root/etc/group"
     chown -R 5984:5984 "$home"

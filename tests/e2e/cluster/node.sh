@@ -9,6 +9,7 @@ source "$here/machine.sh"
 WORKERS=(worker-{2,3,4})
 VOLUMES=60 # on each worker: enough for all tests, since none is used twice
 export KUBECONFIG=$STATE/kubeconfig KUBECACHEDIR=$STATE/cache
+export GOMAXPROCS=1 GOGC=200 # dozens of Go programs share a few cores. This saves a third of kubectl's time
 mkdir -p "$OWN"
 
 create_network() {

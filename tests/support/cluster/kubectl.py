@@ -325,7 +325,7 @@ class Namespace:
             with suppress(AssertionError):  # the script ends with the container
                 self.signal_couchdb(pod, "KILL")
         containers = {f"{pod}/couchdb" for pod in pods}
-        wait_until(lambda: containers <= (Counter(self.restarts()) - before).keys(), 180)
+        wait_until(lambda: containers <= (Counter(self.restarts()) - before).keys(), 180, pause=1)
         if becomes_ready:
             self.kubectl("wait", "--for=condition=Ready", "pod", *pods, "--timeout=300s")
         for pod in pods:

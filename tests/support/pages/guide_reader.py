@@ -3,6 +3,7 @@
 import copy
 import os
 import shutil
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -98,6 +99,8 @@ class Reader:
     def paste(self, commands: str, **variables: str) -> str:
         """Runs commands, and returns their output. Raises CalledProcessError."""
         self._shell.folder = Path.cwd()  # a test may have changed into an example's folder
+        with socket.create_server(("localhost", 0)) as free:  # other journeys forward ports, too
+            commands = commands.replace("25984", str(free.getsockname()[1]))
         pasted = self._shell.paste(commands, **(self.variables | variables))
         print(f"$ {commands}\n{pasted.out}")  # noqa: T201 - pytest shows it after a failure
         return pasted.check()
