@@ -1,32 +1,23 @@
-"""``python -m tests.benchmarks``: runs the benchmarks, and writes tables and JSON."""
+"""``python -m tests.benchmarks``: runs the benchmarks, and prints tables."""
 
 import argparse
-import json
-import os
-import platform
 import sys
-import tempfile
 from collections.abc import Callable, Sequence
-from dataclasses import asdict
 from pathlib import Path
 
 from couchdiscover_sandbox.release import chosen_homes
 from tests.benchmarks import charts, clusters, databases, file_copies, refills, starts, startup
 from tests.benchmarks.measure import Row
-from tests.benchmarks.plot import draw
 from tests.support.running.many_databases import Work
 
-HERE = Path(__file__).parent
 SIZES = (1, 3, 10, 100, 1000)
 
 PARTS_HELP = """\
 usual parts, which also use real nodes if COUCHDB_HOME is set:
-  start-up          the program's start, and an idle run
-  finish, peers     forming a cluster, compared with by_hand.py and the official chart's Job
-  reaction          the rate of requests to an unavailable node
-  requests, scale   requests and time by the number of nodes
-  adopt, moving     adopt, and a second copy of a database, compared with the work by hand
-  size              the size of an installation; needs a package index
+  start-up          an idle run, compared with curl
+  finish            forming a cluster, compared with by_hand.py
+  requests          requests by the number of nodes
+  moving            a second copy of a database, compared with the work by hand
 
 long parts on simulated nodes, with the default of --size:
   many-simulated    memory of run and check [100000 databases]
@@ -35,12 +26,10 @@ long parts on simulated nodes, with the default of --size:
   checkpoints       memory of a refill and a drain [checkpoints of 10000 devices]
 
 long parts that need COUCHDB_HOME:
-  refill            a lost volume, while a client reads views [1500 databases]
   refill-indexes    a lost volume, until two indexes are built [30000 documents]
   refill-designs    the same with many indexes [30 design documents]
   refill-databases  the same with small databases [300 databases]
   catch-up          a restart that has missed writes in 5 percent of them [2000 databases]
-  catch-up-hard     the same with a writer, with a backlog, and with 0.5 percent
   scale-views       three nodes to five and back, under load [10 databases]
   scale-large       three nodes to four [300000 documents]
   drain-indexes     a drain of one of four nodes [600 databases]
@@ -65,91 +54,43 @@ def main(arguments: Sequence[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--runs", type=int, default=7, help="runs of each case [7]")
-    parser.add_argument("--nodes", type=int, default=1000, help="nodes for the part scale [1000]")
-    parser.add_argument("--databases", type=int, default=300, help="databases for adopt [300]")
     parser.add_argument("--documents", type=int, default=50_000, help="documents to move [50000]")
     parser.add_argument("--size", type=int, help="the size of a long part [see below]")
-    against_help = "compare a long part with the program in this checkout"
-    parser.add_argument("--against", type=Path, metavar="FOLDER", help=against_help)
     official_help = "folder of the official chart, for the part charts"
     parser.add_argument("--official", type=Path, metavar="FOLDER", help=official_help)
-    cache_help = "reuse the data of copy-files and purges; empty it for another CouchDB"
-    parser.add_argument("--cache", type=Path, metavar="FOLDER", help=cache_help)
     parser.add_argument(
         "--only", action="append", metavar="PART", help="run only this part; repeatable"
     )
-    json_help = "write the results to this file [results.json, with --only none]"
-    parser.add_argument("--json", type=Path, metavar="FILE", help=json_help)
     options = parser.parse_args(arguments)
     runs = options.runs
     homes = [None, *chosen_homes()]
 
-    def requests() -> list[Row]:
-        rows, counts = clusters.counts([size for size in SIZES if size <= options.nodes])
-        if max(counts) == max(SIZES):
-            (HERE / "requests.svg").write_text(draw(counts))
-        return rows
-
     def finish() -> list[Row]:
         return [r for h in homes for n in (3, 5) for r in clusters.time_to_finish(runs, n, h)]
 
-    def adopt() -> list[Row]:
-        count = options.databases
-        real = [r for home in chosen_homes() for r in clusters.time_to_adopt(runs, count, home)]
-        return clusters.adoption(count) + real
-
     def moving() -> list[Row]:
-        real = [
-            r for home in chosen_homes() for r in clusters.moving(runs, options.documents, home)
-        ]
-        return clusters.planning(10 * options.databases) + real
-
-    def size() -> list[Row]:
-        with tempfile.TemporaryDirectory() as folder:
-            return clusters.installed(Path(folder) / "venv")
+        return [r for h in chosen_homes() for r in clusters.moving(runs, options.documents, h)]
 
     parts: dict[str, Callable[[], list[Row]]] = {
-        "start-up": lambda: startup.start_up(runs) + startup.complete_cluster(runs),
+        "start-up": lambda: startup.complete_cluster(runs),
         "finish": finish,
-        "peers": lambda: (
-            [r for h in homes for r in clusters.peers(runs, 3, h)] + clusters.computed()
-        ),
-        "reaction": clusters.pressure,
-        "requests": requests,
-        "scale": lambda: clusters.scale(options.nodes),
-        "adopt": adopt,
+        "requests": lambda: clusters.counts(SIZES),
         "moving": moving,
-        "size": size,
     }
     usual = [*parts]
-    turns = databases.Turns(runs, options.against and options.against.resolve())
-    parts |= long_parts(turns, options.size, options.cache)
+    parts |= long_parts(runs, options.size)
     parts["charts"] = lambda: charts.compare(runs, options.official)
     parts["copy-files-chart"] = lambda: file_copies.through_chart(runs, options.size or 100_000)
     if unknown := set(options.only or ()) - parts.keys():
         parser.error(f"unknown part {', '.join(sorted(unknown))}. Use one of {', '.join(parts)}.")
-    rows: list[Row] = []
     for name in options.only or usual:
         sys.stderr.write(f"{name} ...\n")
-        new_rows = parts[name]()
-        rows += new_rows
-        sys.stdout.write(table(new_rows) + "\n")
+        sys.stdout.write(table(parts[name]()) + "\n")
         sys.stdout.flush()
-    machine = {
-        "python": platform.python_version(),
-        "system": f"{platform.system()} {platform.machine()}",
-        "processors": os.cpu_count(),
-    }
-    results = {"machine": machine, "runs": runs, "rows": [asdict(row) for row in rows]}
-    path = options.json or (None if options.only else HERE / "results.json")
-    if path is not None:  # a single part does not replace the results of all parts
-        path.write_text(json.dumps(results, indent=1, ensure_ascii=False) + "\n")
     return 0
 
 
-def long_parts(
-    turns: databases.Turns, size: int | None, cache: Path | None
-) -> dict[str, Callable[[], list[Row]]]:
+def long_parts(runs: int, size: int | None) -> dict[str, Callable[[], list[Row]]]:
     """Returns the parts with very many databases. They run only if ``--only`` names them."""
 
     def home() -> Path:
@@ -159,28 +100,26 @@ def long_parts(
         return homes[-1]
 
     def change(work: Work) -> list[Row]:
-        return databases.change_simulated(turns, size or 20_000, work)
+        return databases.change_simulated(runs, size or 20_000, work)
 
     def nodes() -> file_copies.Nodes:
-        return file_copies.Nodes(turns.runs, home(), cache)
+        return file_copies.Nodes(runs, home())
 
     return {
         "copy-files": lambda: nodes().documents(size or 240_000),
-        "purges": lambda: nodes().purges(size or 240_000, turns.other),
-        "many-simulated": lambda: databases.read_simulated(turns, size or 100_000),
-        "checkpoints": lambda: databases.with_checkpoints(turns, size or 10_000),
-        "refill": lambda: starts.refill(turns, size or 1500, home()),
-        "refill-indexes": lambda: refills.one_large(turns, size or 30_000, home()),
-        "refill-designs": lambda: refills.many_designs(turns, size or 30, home()),
-        "refill-databases": lambda: refills.many_databases(turns, size or 300, home()),
-        "catch-up": lambda: starts.catch_up(turns, size or 2000, home(), [starts.Outage()]),
-        "catch-up-hard": lambda: starts.catch_up(turns, size or 2000, home(), starts.HARD_OUTAGES),
+        "purges": lambda: nodes().purges(size or 240_000),
+        "many-simulated": lambda: databases.read_simulated(runs, size or 100_000),
+        "checkpoints": lambda: databases.with_checkpoints(runs, size or 10_000),
+        "refill-indexes": lambda: refills.one_large(runs, size or 30_000, home()),
+        "refill-designs": lambda: refills.many_designs(runs, size or 30, home()),
+        "refill-databases": lambda: refills.many_databases(runs, size or 300, home()),
+        "catch-up": lambda: starts.catch_up(runs, size or 2000, home()),
         "many-adopt": lambda: change(Work.ADOPT),
         "many-drain": lambda: change(Work.DRAIN),
         "many-rebalance": lambda: change(Work.REBALANCE),
-        "scale-views": lambda: databases.scale_real(turns, size or 10, home()),
-        "scale-large": lambda: databases.scale_large(turns, size or 300_000, home()),
-        "drain-indexes": lambda: databases.drain_real(turns, size or 600, home()),
+        "scale-views": lambda: databases.scale_real(runs, size or 10, home()),
+        "scale-large": lambda: databases.scale_large(runs, size or 300_000, home()),
+        "drain-indexes": lambda: databases.drain_real(runs, size or 600, home()),
     }
 
 

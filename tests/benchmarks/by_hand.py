@@ -5,8 +5,6 @@ It reads JSON objects from standard input, one per line. All contain ``user`` an
 * ``{"replay": [[method, url, body], …]}`` sends these requests.
 * ``{"know": [url, …]}`` asks the nodes for their names.
 * ``{"assemble": [url, …]}`` forms a cluster of new nodes, and verifies it.
-* ``{"adopt": [url, …], "former": text, "present": text}`` replaces a text in the node names of all
-  shard maps. It does not check which files the nodes have.
 """
 
 import json
@@ -50,9 +48,6 @@ def main() -> None:
         if "assemble" in order:
             know(order["assemble"])
             _assemble(order["assemble"], names, send)
-        if "adopt" in order:
-            know(order["adopt"])
-            _adopt(order["adopt"], names, send, order["former"], order["present"])
 
 
 def _assemble(nodes: list[str], names_by_url: dict[str, str], send: Send) -> None:
@@ -74,31 +69,6 @@ def _assemble(nodes: list[str], names_by_url: dict[str, str], send: Send) -> Non
             time.sleep(0.01)
         while not is_connected(node):
             time.sleep(0.01)
-
-
-def _adopt(
-    nodes: list[str], names_by_url: dict[str, str], send: Send, former: str, present: str
-) -> None:
-    first, *others = nodes
-    names = {names_by_url[node] for node in nodes}
-    for node in others:
-        send("PUT", f"{node}/_node/_local/_nodes/{names_by_url[first]}", {}).raise_for_status()
-    while set(send("GET", f"{first}/_membership").json()["all_nodes"]) != names:
-        time.sleep(0.01)
-    for name in set(send("GET", f"{first}/_membership").json()["cluster_nodes"]) - names:
-        document = f"{first}/_node/_local/_nodes/{name}"
-        revision = send("GET", document).json()["_rev"]
-        send("DELETE", f"{document}?rev={revision}").raise_for_status()
-    maps = f"{first}/_node/_local/_dbs"
-    rows = send("GET", f"{maps}/_all_docs?include_docs=true").json()["rows"]
-    documents = [row["doc"] for row in rows if not row["id"].startswith("_design/")]
-    renamed = json.loads(json.dumps(documents).replace(former, present))
-    send("POST", f"{maps}/_bulk_docs", {"docs": renamed}).raise_for_status()
-    for document in documents:
-        for node in nodes:
-            while not send("GET", f"{node}/{document['_id']}").ok:
-                time.sleep(0.01)
-        send("POST", f"{first}/{document['_id']}/_sync_shards").raise_for_status()
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
 
@@ -105,17 +105,8 @@ def compare(runs: int, official: Path | None) -> list[Row]:
             return row(group, task, values, "s", against=rival.title, others=others)
         # The official chart's slow probe makes each restart either short or long, so a median would
         # show only one of the two. Each turn restarts three pods.
-        means = row(
-            group,
-            task,
-            [mean(values)],
-            "s",
-            against=rival.title,
-            others=[mean(others)],
-            at_most=1.5,
-            note=f"means of {3 * runs} restarts",
-        )
-        return replace(means, runs=tuple(values))
+        ours_mean, others = [mean(values)], [mean(others)]
+        return row(group, task, ours_mean, "s", against=rival.title, others=others, at_most=1.5)
 
     return [compared(task, rival) for rival in rivals for task in TASKS]
 

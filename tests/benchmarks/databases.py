@@ -1,4 +1,4 @@
-"""Measures clusters with very many databases, in turns with another version of couchdiscover.
+"""Measures clusters with very many databases.
 
 Times of moves are by the wall clock, with all waits. No turn is left uncounted: they take minutes.
 """
@@ -29,7 +29,7 @@ from couchdiscover_sandbox.real import RealNode
 from couchdiscover_sandbox.testbed import Proceed
 from tests.benchmarks.measure import Row, row
 from tests.support.running.many_checkpoints import measure_with_checkpoints, of_couchdb, of_pouchdb
-from tests.support.running.many_databases import HERE, Work, cluster_for, measure
+from tests.support.running.many_databases import Work, cluster_for, measure
 from tests.support.running.processes import MAX_SECONDS
 from tests.support.running.usage import Usage, processor_seconds
 from tests.support.setups.nodes import ask, send_request
@@ -58,16 +58,17 @@ INDEX = {
 
 VIEW = {"_id": "_design/app", "views": {"all": {"map": "function (doc) { emit(doc._id) }"}}}
 
+ALONE = "CouchDB alone"
+
 LOGGED_AT = re.compile(r"^\d{4}-\d\d-\d\dT\S+", re.MULTILINE)
 
 
 @dataclass(frozen=True)
 class Results(Generic[Result]):
-    """The results of all turns. ``other`` is empty without another version."""
+    """The results of all turns. ``other`` are those of CouchDB alone, if it has taken turns."""
 
     this: Sequence[Result]
-    other: Sequence[Result]
-    against: str = "the other version"
+    other: Sequence[Result] = ()
 
     def rows(
         self,
@@ -78,52 +79,40 @@ class Results(Generic[Result]):
         *,
         limit: float | None = None,
     ) -> list[Row]:
-        """Returns a row for each version. The goal is a ``limit`` in ``unit``."""
+        """Returns a row for each of the two. The goal is a ``limit`` in ``unit``."""
         own, others = [*map(value, self.this)], [*map(value, self.other)]
         if limit is not None or not others or not all(others):  # avoid dividing by 0
             first = row(group, what, own, unit, at_most=limit)
         else:
-            first = row(group, what, own, unit, others=others, against=self.against)
-        return [first, row(group, f"{what}: {self.against}", others, unit)] if others else [first]
+            first = row(group, what, own, unit, others=others, against=ALONE)
+        return [first, row(group, f"{what}: {ALONE}", others, unit)] if others else [first]
 
 
-@dataclass(frozen=True)
-class Turns:
-    """How often this version and the one in the folder ``other`` are measured."""
-
-    runs: int
-    other: Path | None
-
-    def take(self, work: Callable[[Path], Result]) -> Results[Result]:
-        """Calls ``work`` with the folder of each version in turn."""
-        this, other = list[Result](), list[Result]()
-        for _ in range(self.runs):
-            this.append(work(HERE))
-            if self.other is not None:
-                other.append(work(self.other))
-        return Results(this, other)
+def _take(runs: int, work: Callable[[], Result]) -> Results[Result]:
+    return Results([work() for _ in range(runs)])
 
 
 # --- run and check ----------------------------------------------------------------------------
 
 
-def _read(sandbox: Sandbox, work: Work, folder: Path) -> Usage:
-    return measure(sandbox, work.words, pod=work.pod, folder=folder)
+def _read(sandbox: Sandbox, work: Work) -> Usage:
+    return measure(sandbox, work.words, pod=work.pod)
 
 
-def _start_closed(sandbox: Sandbox, folder: Path) -> Usage:
+def _start_closed(sandbox: Sandbox) -> Usage:
     start_like_the_chart(sandbox, "couchdb-1")
-    return measure(sandbox, ["run"], pod="couchdb-1", folder=folder)
+    return measure(sandbox, ["run"], pod="couchdb-1")
 
 
-def read_simulated(turns: Turns, databases: int) -> list[Row]:
+def read_simulated(runs: int, databases: int) -> list[Row]:
     """Measures the memory and the processor time of ``run`` and ``check`` on three nodes."""
     rows = []
     # Without documents, there would be no checkpoints by which a starting pod follows CouchDB.
     with cluster_for(Work.JOB, databases, documents=2) as sandbox:
-        cases = {title: turns.take(partial(_read, sandbox, work)) for work, title in TITLES.items()}
-        alone = Turns(turns.runs, None)  # another version may not open a closed node
-        cases["`run` in a starting pod"] = alone.take(partial(_start_closed, sandbox))
+        cases = {
+            title: _take(runs, partial(_read, sandbox, work)) for work, title in TITLES.items()
+        }
+        cases["`run` in a starting pod"] = _take(runs, partial(_start_closed, sandbox))
         for title, results in cases.items():
             compare = partial(results.rows, f"{title}, {databases:,} simulated databases")
             rows += compare("peak memory", lambda usage: usage.memory, "MiB")
@@ -131,7 +120,7 @@ def read_simulated(turns: Turns, databases: int) -> list[Row]:
     return rows
 
 
-def with_checkpoints(turns: Turns, devices: int) -> list[Row]:
+def with_checkpoints(runs: int, devices: int) -> list[Row]:
     """Measures a refill and a drain after so many devices with PouchDB have replicated, and a
     refill with as many bytes in checkpoints of CouchDB's replicator."""
     cases = {
@@ -141,7 +130,7 @@ def with_checkpoints(turns: Turns, devices: int) -> list[Row]:
     }
     rows = []
     for title, (work, checkpoint, count, databases) in cases.items():
-        results = turns.take(partial(measure_with_checkpoints, work, checkpoint, count, databases))
+        results = _take(runs, partial(measure_with_checkpoints, work, checkpoint, count, databases))
         compare = partial(results.rows, f"{title}, {count:,} checkpoints")
         rows += compare("peak memory", lambda usage: usage.memory, "MiB")
         rows += compare("processor time", lambda usage: usage.cost.cpu, "s")
@@ -150,13 +139,13 @@ def with_checkpoints(turns: Turns, devices: int) -> list[Row]:
 
 @contextmanager
 def real_cluster(
-    nodes: int, home: Path, folder: Path = HERE, volumes: Mapping[str, Path] | None = None
+    nodes: int, home: Path, volumes: Mapping[str, Path] | None = None
 ) -> Iterator[Sandbox]:
-    """Forms a cluster with the version in ``folder``. Its pods start with copies of ``volumes``."""
+    """Forms a cluster. Its pods start with copies of ``volumes``."""
     # With the default, hashing the password would dominate the time of each request.
     ini = {"chttpd_auth": {"iterations": "10"}}
     with Sandbox(nodes, real=home, password="benchmark", ini=ini, volumes=volumes) as sandbox:
-        measure(sandbox, ["run"], folder=folder)
+        measure(sandbox, ["run"])
         yield sandbox
 
 
@@ -174,9 +163,9 @@ class Change:
     silence: float
 
 
-def change_simulated(turns: Turns, databases: int, work: Work) -> list[Row]:
+def change_simulated(runs: int, databases: int, work: Work) -> list[Row]:
     """Measures the memory of ``adopt``, ``drain`` or ``rebalance``, and the sum of its waits."""
-    results = turns.take(partial(_change, databases, work))
+    results = _take(runs, partial(_change, databases, work))
     compare = partial(results.rows, f"`{work}`, {databases:,} simulated databases")
     return [
         *compare("peak memory", lambda r: r.usage.memory, "MiB", limit=128),
@@ -187,7 +176,7 @@ def change_simulated(turns: Turns, databases: int, work: Work) -> list[Row]:
     ]
 
 
-def _change(databases: int, work: Work, folder: Path) -> Change:
+def _change(databases: int, work: Work) -> Change:
     restarts = []
 
     def intercept(pod: str, request: Request, proceed: Proceed) -> Response | Wire:
@@ -195,10 +184,10 @@ def _change(databases: int, work: Work, folder: Path) -> Change:
             restarts.append(pod)
         return proceed()
 
-    with cluster_for(work, databases, folder=folder) as sandbox, log_file() as log:
+    with cluster_for(work, databases) as sandbox, log_file() as log:
         sandbox.intercept = intercept
         started = sandbox.network.now()
-        usage = measure(sandbox, work.words, folder=folder, log=log)
+        usage = measure(sandbox, work.words, log=log)
         waits = max(0.0, sandbox.network.now() - started - usage.cost.seconds)
         return Change(usage, waits, len(restarts), longest_silence(log))
 
@@ -254,9 +243,9 @@ class Drain:
     of_couchdb: float
 
 
-def drain_real(turns: Turns, databases: int, home: Path) -> list[Row]:
+def drain_real(runs: int, databases: int, home: Path) -> list[Row]:
     """Measures ``drain`` of one of four real nodes. Each database is small, and has an index."""
-    results = turns.take(partial(_drain, databases, home))
+    results = _take(runs, partial(_drain, databases, home))
     compare = partial(results.rows, f"`drain`, {databases:,} real databases with an index each")
     return [
         *compare("time", lambda r: r.usage.cost.seconds, "s"),
@@ -279,8 +268,8 @@ def _slow_slowdown(drain: Drain) -> float:
     return drain.during.slow / drain.before.slow
 
 
-def _drain(databases: int, home: Path, folder: Path) -> Drain:
-    with real_cluster(4, home, folder) as sandbox, log_file() as log:
+def _drain(databases: int, home: Path) -> Drain:
+    with real_cluster(4, home) as sandbox, log_file() as log:
         with ThreadPoolExecutor(4) as threads:
             list(threads.map(partial(_create, sandbox), range(databases)))
         wait_until(lambda: not ask(sandbox, sandbox.pods[0], "/_active_tasks"))
@@ -289,7 +278,7 @@ def _drain(databases: int, home: Path, folder: Path) -> Drain:
             time.sleep(CALM_SECONDS)
         used = processor_seconds_of(sandbox)
         with _reading(sandbox, databases) as during:
-            usage = measure(sandbox, Work.DRAIN.words, folder=folder, log=log)
+            usage = measure(sandbox, Work.DRAIN.words, log=log)
         used = processor_seconds_of(sandbox) - used
         return Drain(usage, before, during, longest_silence(log), used)
 
@@ -303,11 +292,11 @@ class Resize:
     lost_writes: int
 
 
-def scale_real(turns: Turns, databases: int, home: Path) -> list[Row]:
+def scale_real(runs: int, databases: int, home: Path) -> list[Row]:
     """Measures ``scale`` from three real nodes to five, and back. Each database has a view."""
-    results, rows = turns.take(partial(_up_and_down, databases, home)), list[Row]()
+    results, rows = _take(runs, partial(_up_and_down, databases, home)), list[Row]()
     for at, title in enumerate(("3 to 5", "5 to 3")):
-        one = Results([pair[at] for pair in results.this], [pair[at] for pair in results.other])
+        one = Results([pair[at] for pair in results.this])
         compare = partial(
             one.rows, f"`scale` from {title} nodes, {databases} databases with a view"
         )
@@ -320,8 +309,8 @@ def scale_real(turns: Turns, databases: int, home: Path) -> list[Row]:
     return rows
 
 
-def _up_and_down(databases: int, home: Path, folder: Path) -> list[Resize]:
-    with real_cluster(3, home, folder) as sandbox, log_file() as log:
+def _up_and_down(databases: int, home: Path) -> list[Resize]:
+    with real_cluster(3, home) as sandbox, log_file() as log:
         written = {f"db{number}": [f"d{n}" for n in range(100)] for number in range(databases)}
         for database, names in written.items():
             ask(sandbox, sandbox.pods[0], f"/{database}", "PUT")
@@ -331,9 +320,7 @@ def _up_and_down(databases: int, home: Path, folder: Path) -> list[Resize]:
         resizes = []
         for replicas in (5, 3):
             with _using_views(sandbox, written) as views:
-                usage = measure(
-                    sandbox, ["scale", f"--replicas={replicas}"], folder=folder, log=log
-                )
+                usage = measure(sandbox, ["scale", f"--replicas={replicas}"], log=log)
             lost = sum(
                 len({*written[name]} - _ids(sandbox, f"/{name}/_all_docs")) for name in written
             )
@@ -341,10 +328,10 @@ def _up_and_down(databases: int, home: Path, folder: Path) -> list[Resize]:
         return resizes
 
 
-def scale_large(turns: Turns, documents: int, home: Path) -> list[Row]:
+def scale_large(runs: int, documents: int, home: Path) -> list[Row]:
     """Measures ``scale`` from three real nodes to four, with one database that has a view, four
     ranges, and documents of 1 kB."""
-    results = turns.take(partial(_scale_large, documents, home))
+    results = _take(runs, partial(_scale_large, documents, home))
     compare = partial(results.rows, f"`scale` from 3 to 4 nodes, {documents:,} documents")
     return [
         *compare("time", lambda r: r.seconds, "s"),
@@ -364,8 +351,8 @@ class LargeMove:
     counts: Sequence[int]
 
 
-def _scale_large(documents: int, home: Path, folder: Path) -> LargeMove:
-    with real_cluster(3, home, folder) as sandbox, log_file() as log:
+def _scale_large(documents: int, home: Path) -> LargeMove:
+    with real_cluster(3, home) as sandbox, log_file() as log:
         pod, view = sandbox.pods[0], "/big/_design/app/_view/all?limit=0"
         ask(sandbox, pod, "/big?q=4", "PUT")
         for numbers in batches(range(documents), 5000):
@@ -376,9 +363,7 @@ def _scale_large(documents: int, home: Path, folder: Path) -> LargeMove:
         wait_until(lambda: not ask(sandbox, pod, "/_active_tasks"), 1800)
         counts = list[int]()
         with ThreadPoolExecutor(1) as thread:
-            running = thread.submit(
-                measure, sandbox, ["scale", "--replicas=4"], folder=folder, log=log
-            )
+            running = thread.submit(measure, sandbox, ["scale", "--replicas=4"], log=log)
             while not running.done():
                 answer = send_request(sandbox, pod, f"{view}&update=false")
                 counts.append(answer.json().get("total_rows", 0))

@@ -133,8 +133,6 @@ class Nodes:
 
     runs: int
     home: Path
-    cache: Path | None
-    """A folder that keeps the volumes for the next time."""
 
     def documents(self, size: int) -> list[Row]:
         """Compares ``--copy-files`` with a move without it, and with CouchDB's manual."""
@@ -144,8 +142,7 @@ class Nodes:
             PLAIN: (data, partial(_rebalance, False)),
             MANUAL: (data, _follow_manual),
         }
-        if not (results := self._measure(cases)):
-            return []
+        results = self._measure(cases)
         group, goals = f"{seeding}, {data.title}", {PLAIN: 0.1}
         return [
             *_rows(group, TIME, results, lambda fill: fill.seconds, goals),
@@ -155,35 +152,29 @@ class Nodes:
             ),
         ]
 
-    def purges(self, size: int, against: Path | None) -> list[Row]:
+    def purges(self, size: int) -> list[Row]:
         """Shows what it costs that a range forgets its purges before it moves."""
-        data, move = Data(size, has_purges=True), partial(_whole_rebalance, HERE)
+        data = Data(size, has_purges=True)
         cases: dict[str, tuple[Data, Move]] = {
-            "with purges": (data, move),
-            NO_PURGES: (Data(size), move),
+            "with purges": (data, _whole_rebalance),
+            NO_PURGES: (Data(size), _whole_rebalance),
         }
-        if against:
-            cases[f"{NO_PURGES}, {against.name}"] = Data(size), partial(_whole_rebalance, against)
-        if not (results := self._measure(cases)):
-            return []
+        results = self._measure(cases)
         return _rows(data.title, "a rebalance", results, lambda f: f.seconds, {NO_PURGES: 2})
 
     def _measure(self, cases: Mapping[str, tuple[Data, Move]]) -> dict[str, list[Fill]]:
-        """Without turns, it only fills the cache."""
         with tempfile.TemporaryDirectory() as temporary:
             starts = dict[str, Callable[[], Fill]]()
             for name, (data, move) in cases.items():
                 folder = data.title.replace(",", "").replace(" ", "-")
-                volumes = (self.cache or Path(temporary)) / folder
+                volumes = Path(temporary) / folder
                 if not volumes.exists():
                     self._build(data, volumes)
                 starts[name] = partial(self._on_copies, volumes, move)
-            return _in_turns(starts, self.runs) if self.runs else {}
+            return _in_turns(starts, self.runs)
 
     def _build(self, data: Data, volumes: Path) -> None:
         """Saves the volumes of three nodes with the data, and of a fourth one that has joined."""
-        unfinished = volumes.with_suffix(".new")
-        shutil.rmtree(unfinished, ignore_errors=True)
         with real_cluster(3, self.home) as sandbox:
             data.create(partial(ask, sandbox), sandbox.pods)
             sandbox.scale(4)
@@ -191,8 +182,7 @@ class Nodes:
             for pod in sandbox.pods:
                 sandbox.stop(pod)
             for pod, node in _real_nodes(sandbox).items():
-                shutil.copytree(node.data, unfinished / pod)
-        unfinished.rename(volumes)
+                shutil.copytree(node.data, volumes / pod)
 
     def _on_copies(self, volumes: Path, move: Move) -> Fill:
         by_pod = {path.name: path for path in volumes.iterdir()}
@@ -220,14 +210,10 @@ def _couchdb_seconds(sandbox: Sandbox) -> float:
 
 
 @contextmanager
-def _running(
-    sandbox: Sandbox, *words: str, checkout: Path = HERE
-) -> Iterator["subprocess.Popen[str]"]:
-    variables = {**os.environ, **sandbox.environment(), "PYTHONPATH": str(checkout)}
+def _running(sandbox: Sandbox, *words: str) -> Iterator["subprocess.Popen[str]"]:
+    variables = {**os.environ, **sandbox.environment(), "PYTHONPATH": str(HERE)}
     streams: Any = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE, "text": True}
-    with subprocess.Popen(
-        [*COUCHDISCOVER, *words], cwd=checkout, env=variables, **streams
-    ) as process:
+    with subprocess.Popen([*COUCHDISCOVER, *words], cwd=HERE, env=variables, **streams) as process:
         try:
             yield process
         finally:
@@ -253,9 +239,9 @@ def _rebalance(seeds: bool, sandbox: Sandbox) -> Fill:
     return Fill(ended - began, used - used_before, memory, _count_seeds(log, seeds))
 
 
-def _whole_rebalance(checkout: Path, sandbox: Sandbox) -> Fill:
+def _whole_rebalance(sandbox: Sandbox) -> Fill:
     began = time.monotonic()
-    with _running(sandbox, "rebalance", "--timeout=30m", checkout=checkout) as process:
+    with _running(sandbox, "rebalance", "--timeout=30m") as process:
         log = process.communicate()[1]
     if process.returncode:
         raise RuntimeError(f"The move has failed:\n{log}")

@@ -21,7 +21,7 @@ COUCHDISCOVER = (sys.executable, "-m", "couchdiscover")
 
 @dataclass(frozen=True)
 class Row:
-    """A line of the results. ``value`` is the median of ``runs``."""
+    """A line of the results. ``value`` is the median of all turns."""
 
     group: str
     what: str
@@ -32,8 +32,6 @@ class Row:
     against: str = ""
     goal: str = ""
     met: bool | None = None
-    runs: tuple[float, ...] = ()
-    note: str = ""
 
 
 def cost(command: Sequence[str], environment: Mapping[str, str] | None = None) -> Cost:
@@ -78,7 +76,6 @@ def row(
     against: str = "",
     others: Sequence[float] = (),
     at_most: float | None = None,
-    note: str = "",
 ) -> Row:
     """Returns a row. ``at_most`` is the goal for the ratio if there is one, else for the median."""
     value = statistics.median(values)
@@ -93,6 +90,4 @@ def row(
         against,
         "" if at_most is None else f"≤ {at_most:g}" + ("" if compared else f" {unit}"),
         None if at_most is None else result <= at_most,
-        tuple(values),
-        note,
     )

@@ -1,20 +1,20 @@
 """Measures the refill of a lost volume on real nodes, until its indexes are built.
 
 As in a pod, ``run`` starts together with CouchDB. Times are by the wall clock, from the node's
-first answer. Without another version, this one takes turns with CouchDB alone, whose time ends when
-it has mapped every document for every index. After each turn, we count the refilled node's rows.
+first answer. It takes turns with CouchDB alone, whose time ends when it has mapped every document
+for every index. After each turn, we count the refilled node's rows.
 """
 
 import sys
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.benchmarks.databases import HERE, Results, Turns, real_cluster
+from tests.benchmarks.databases import ALONE, Results, real_cluster
 from tests.benchmarks.measure import Row
 from tests.support.running.many_databases import measure
 from tests.support.setups.indexes import count_missing_rows, numbered_view, wait_until_mapped
@@ -71,31 +71,30 @@ class Refill:
     missing_rows: int
 
 
-def one_large(turns: Turns, documents: int, home: Path) -> list[Row]:
+def one_large(runs: int, documents: int, home: Path) -> list[Row]:
     """One database with a view and a Mango index."""
     data = Data(1, 4, documents, [VIEW, MANGO_INDEX])
-    return _compare(turns, home, data, f"{documents:,} documents, a view and a Mango index")
+    return _compare(runs, home, data, f"{documents:,} documents, a view and a Mango index")
 
 
-def many_designs(turns: Turns, designs: int, home: Path) -> list[Row]:
+def many_designs(runs: int, designs: int, home: Path) -> list[Row]:
     """One database with more indexes than CouchDB's indexer builds at once."""
     data = Data(1, 4, 4000, [*map(numbered_view, range(designs))])
-    return _compare(turns, home, data, f"4,000 documents, {designs} design documents")
+    return _compare(runs, home, data, f"4,000 documents, {designs} design documents")
 
 
-def many_databases(turns: Turns, databases: int, home: Path) -> list[Row]:
+def many_databases(runs: int, databases: int, home: Path) -> list[Row]:
     """Many small databases with one range and one view."""
     data = Data(databases, 1, 30, [numbered_view(0)])
-    return _compare(turns, home, data, f"{databases:,} small databases with a view each")
+    return _compare(runs, home, data, f"{databases:,} small databases with a view each")
 
 
-def _compare(turns: Turns, home: Path, data: Data, title: str) -> list[Row]:
+def _compare(runs: int, home: Path, data: Data, title: str) -> list[Row]:
     with real_cluster(3, home) as sandbox:
         data.create(sandbox)
         refill = partial(_refill, sandbox, data)
-        pairs = [(refill(HERE), refill(turns.other)) for _ in range(turns.runs)]
+        pairs = [(refill(is_alone=False), refill(is_alone=True)) for _ in range(runs)]
     results = Results([own for own, _ in pairs], [other for _, other in pairs])
-    results = results if turns.other else replace(results, against="CouchDB alone")
     compare = partial(results.rows, f"`run` in a pod with a lost volume, {title}")
     return [
         *compare("time until the indexes are built", lambda refill: refill.seconds, "s"),
@@ -103,13 +102,13 @@ def _compare(turns: Turns, home: Path, data: Data, title: str) -> list[Row]:
     ]
 
 
-def _refill(sandbox: Sandbox, data: Data, folder: Path | None) -> Refill:
-    """Refills the pod with the version in ``folder``, or without couchdiscover."""
+def _refill(sandbox: Sandbox, data: Data, *, is_alone: bool) -> Refill:
+    """Refills the pod with ``run``, or leaves that to CouchDB alone."""
     time.sleep(SAVE_SECONDS)
     wait_until_calm(partial(ask, sandbox), sandbox.pods)
     sandbox.stop(POD)
     with ThreadPoolExecutor(1) as thread:
-        running = folder and thread.submit(measure, sandbox, ["run"], pod=POD, folder=folder)
+        running = None if is_alone else thread.submit(measure, sandbox, ["run"], pod=POD)
         sandbox.replace(POD, data=False)
         began = time.monotonic()
         if running:
@@ -118,5 +117,5 @@ def _refill(sandbox: Sandbox, data: Data, folder: Path | None) -> Refill:
             wait_until_mapped(sandbox, POD, data.rows)
     seconds = time.monotonic() - began
     refill = Refill(seconds, count_missing_rows(sandbox, POD, data.names, data.documents))
-    sys.stderr.write(f"  {folder or 'CouchDB alone'}: {refill}\n")
+    sys.stderr.write(f"  {ALONE if is_alone else 'run'}: {refill}\n")
     return refill

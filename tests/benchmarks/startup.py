@@ -1,4 +1,4 @@
-"""Measures the start of the program, and a run on a complete cluster."""
+"""Measures a run on a complete cluster."""
 
 import json
 import os
@@ -15,33 +15,6 @@ from tests.support.setups.sandbox import Sandbox
 
 IMPORTS = "import requests, pykube, typer"
 BY_HAND = (sys.executable, str(Path(__file__).with_name("by_hand.py")))
-
-
-def start_up(runs: int) -> list[Row]:
-    """Compares ``--help`` and ``--version`` with the interpreter alone, and with its imports."""
-    python = sys.executable
-    results = in_turns(
-        {
-            "python -c pass": lambda: cost([python, "-c", "pass"]),
-            "import typer": lambda: cost([python, "-c", "import typer"]),
-            IMPORTS: lambda: cost([python, "-c", IMPORTS]),
-            "--version": lambda: cost([*COUCHDISCOVER, "--version"]),
-            "--help": lambda: cost([*COUCHDISCOVER, "--help"]),
-        },
-        runs,
-    )
-    bare = [run.seconds for run in results["python -c pass"]]
-    typer = [run.seconds for run in results["import typer"]]
-    rows = []
-    for name, costs in results.items():
-        values = [run.seconds for run in costs]
-        rows.append(
-            row("start-up", name, _ms(values), "ms", against="bare python", others=_ms(bare))
-        )
-    times = _ms([run.seconds for run in results["--help"]])
-    rows.append(row("start-up", "--help", times, "ms", against="import typer", others=_ms(typer)))
-    rows.append(row("start-up", "--help", times, "ms", at_most=100.0))
-    return rows
 
 
 def complete_cluster(runs: int, nodes: int = 3) -> list[Row]:

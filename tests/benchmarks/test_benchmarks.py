@@ -1,16 +1,14 @@
-"""Guards against benchmarks that no longer run, and against a growing number of requests.
+"""Guards against a growing number of requests.
 
 The number of requests must grow only linearly, and must meet the benchmarks' goals.
 """
 
-import json
-
 import pytest
 
-from tests.benchmarks import clusters, measure
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.clusters import count
-from tests.benchmarks.plot import draw
+from tests.support.running.runs import form_cluster, run
+from tests.support.setups.nodes import put
 
 
 @pytest.fixture(scope="module")
@@ -26,7 +24,6 @@ def test_the_number_of_requests_is_linear(requests):
             for fewer, more in ((3, 10), (10, 30))
         ]
         assert slopes[0] == pytest.approx(slopes[1], abs=0.5)
-    assert draw(requests).count("<circle") == 8
 
 
 def test_the_number_of_requests_meets_its_goals(requests):
@@ -35,25 +32,15 @@ def test_the_number_of_requests_meets_its_goals(requests):
         assert complete <= 12 * nodes + 8, nodes
 
 
-@pytest.mark.parametrize(
-    "part", ["start-up", "finish", "peers", "reaction", "requests", "scale", "adopt"]
-)
-def test_each_benchmark_prints_its_rows_and_writes_them_as_json(
-    part, tmp_path, monkeypatch, capsys
-):
-    monkeypatch.delenv("COUCHDB_HOME", raising=False)
-    monkeypatch.setattr(measure, "UNCOUNTED", 0)
-    monkeypatch.setattr(clusters, "SETTLED", 0.3)
-    target = tmp_path / "results.json"
-    small = ["--runs", "1", "--nodes", "3", "--databases", "10"]
-    assert main([*small, "--only", part, "--json", str(target)]) == 0
-    rows = json.loads(target.read_text())["rows"]
-    assert rows
-    assert part != "adopt" or [row["met"] for row in rows if row["goal"]] == [True]
-    output = capsys.readouterr().out
-    for row in rows:
-        assert row["what"] in output
-        assert all(value >= 0 for value in row["runs"])
+def test_adopt_needs_few_requests_for_each_further_database(make_sandbox):
+    def count_for(databases):
+        sandbox = form_cluster(make_sandbox(3))
+        for number in range(databases):
+            put(sandbox, "couchdb-0", f"/db{number}?q=2&n=3")
+        sandbox.rename(namespace="restored")
+        return len(run(sandbox, "adopt").expect(0).requests)
+
+    assert 0 < (count_for(10) - count_for(1)) / 9 <= 60
 
 
 def test_an_unknown_part_is_rejected_by_name(capsys):
