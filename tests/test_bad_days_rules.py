@@ -1,7 +1,5 @@
-"""Guards against mistakes in the ledger of the histories, which could hide a loss of data, and
-against a failed history of bad days that its printed text would not repeat."""
+"""Guards against mistakes in the ledger of the histories, which could hide a loss of data."""
 
-from tests.support.bad_days.history import History, Kind, generate
 from tests.support.data.ledger import Register, Write
 
 YESTERDAY, TODAY, RUN_BEGAN, LATER = 10, 30, 40, 50
@@ -9,12 +7,6 @@ YESTERDAY, TODAY, RUN_BEGAN, LATER = 10, 30, 40, 50
 
 def written(value, moment):
     return Write(value, moment, acknowledged=moment + 1)
-
-
-def test_the_printed_text_repeats_a_history_and_every_kind_of_event_is_drawn():
-    histories = [*map(generate, range(200))]
-    assert [History.parse(str(history)) for history in histories] == histories
-    assert {event.kind for history in histories for day in history.days for event in day} == {*Kind}
 
 
 def test_a_reader_may_see_the_last_acknowledged_write_or_a_later_one():

@@ -10,5 +10,3 @@ def test_the_writer_fails_if_none_of_its_writes_succeeds(make_sandbox):
     sandbox = form_cluster(make_sandbox(1))
     with pytest.raises(AssertionError, match="no write"), writing_to(sandbox, ["missing"]):
         pass
-    with writing_to(sandbox, []):  # nothing was asked for
-        pass

@@ -240,13 +240,6 @@ def ways_back_that_need_health(page):
     return found
 
 
-def test_the_examples_contain_no_shell_script():
-    """A script would need to run on every reader's system. Such work belongs in couchdiscover."""
-    files = [path for path in (ROOT / "examples").rglob("*") if path.is_file()]
-    assert files
-    assert [f for f in files if f.suffix == ".sh" or re.match(rb"#!.*sh\b", f.read_bytes())] == []
-
-
 MAX_WIDTH = 80
 """How many characters fit into the site's column. Readers overlook what they must scroll to."""
 

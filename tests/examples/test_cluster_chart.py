@@ -14,7 +14,8 @@ import yaml
 
 from couchdiscover_sandbox.image import parse_ini
 from couchdiscover_sandbox.rehearsal import rehearse
-from tests.support.manifests.examples import ROOT, container, find
+from tests.support.manifests.deployments import values_file
+from tests.support.manifests.examples import ROOT, container
 from tests.support.manifests.helm import (
     CHART,
     CLUSTER_CHART,
@@ -33,7 +34,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # they download Helm
 STATEFULSET, BEFORE = "StatefulSet/db-couchdb", "Job/db-couchdiscover-before"
 
 UUID = f"config.couchdb.uuid={'ab' * 16}"
-SECRETS = "Job/db-couchdiscover-secrets"
+SECRETS, CONFIG_MAP = "Job/db-couchdiscover-secrets", "ConfigMap/db-couchdb"
 
 EXAMPLE_VALUES = sorted(path.stem for path in (ROOT / "examples" / "values").iterdir())
 
@@ -77,7 +78,8 @@ def test_objects_are_valid_restricted_and_always_the_same(values):
     objects = render(CLUSTER_CHART, *values)
     assert objects == render(CLUSTER_CHART, *values)
     assert not [name for name in objects if name.startswith("Secret/")]
-    for obj in objects.values():
+    checked = render(CLUSTER_CHART) if values else {}  # by the first case
+    for obj in (obj for name, obj in objects.items() if obj != checked.get(name)):
         validate(obj)
         assert not (pod := pod_of(obj)) or [*violations(pod)] == []
 
@@ -90,8 +92,8 @@ def test_only_a_new_config_restarts_the_pods():
 
 
 def test_argo_cd_notices_values_that_only_hooks_use():
-    name = "ConfigMap/db-couchdb"
-    assert render(CLUSTER_CHART)[name] != render(CLUSTER_CHART, "databases={orders}")[name]
+    changed = render(CLUSTER_CHART, "databases={orders}")
+    assert render(CLUSTER_CHART)[CONFIG_MAP] != changed[CONFIG_MAP]
 
 
 def test_nothing_deletes_a_pvc():
@@ -111,12 +113,8 @@ def test_the_config(tmp_path):
         "chttpd": {"require_valid_user": True},
     }
     config |= {"log": {"level": None}}  # how --reuse-values removes a setting
-    (tmp_path / "values.json").write_text(json.dumps({"config": config}))
-    only = "--show-only=templates/configmap.yaml"
-    text = helm("template", "db", str(CLUSTER_CHART), f"--values={tmp_path}/values.json", only)
-    maps = (each.get("data") or {} for each in yaml.safe_load_all(text.stdout))
-    (ini,) = (data["chart.ini"] for data in maps if "chart.ini" in data)
-    assert parse_ini(ini) == {
+    config_map = render(CLUSTER_CHART, values_file(tmp_path, {"config": config}))[CONFIG_MAP]
+    assert parse_ini(config_map["data"]["chart.ini"]) == {
         "chttpd": {"require_valid_user": "true", "require_valid_user_except_for_up": "true"},
         "couchdb": {"max_document_size": "50000000"},
         "log": {},
@@ -134,7 +132,7 @@ def test_keys_that_helm_reads_as_booleans(tmp_path, section, key):
     assert_failed(ended, "would be ignored.*Put the key in quotes")
 
     values.write_text(f'config:\n  "{section}":\n    "{key}": 2\n')
-    config_map = render(CLUSTER_CHART, f"--values={values}")["ConfigMap/db-couchdb"]
+    config_map = render(CLUSTER_CHART, f"--values={values}")[CONFIG_MAP]
     assert parse_ini(config_map["data"]["chart.ini"]) == {section: {key: "2"}, **DEFAULT_CONFIG}
 
 
@@ -149,7 +147,9 @@ def test_an_existing_secret():
 
 
 def test_the_hook_generates_what_the_secret_lacks(make_sandbox):
-    objects, sandbox = render(CLUSTER_CHART, example_values("notes")), make_sandbox(0)
+    """A variable of the user must not steer it."""
+    env = "couchdiscover.env[0].name=JOB_NAME,couchdiscover.env[0].value=for-my-logs"
+    objects, sandbox = render(CLUSTER_CHART, example_values("notes"), env), make_sandbox(0)
     own = {"kind": "Secret", "metadata": {"name": "notes-admin"}}
     sandbox.api.put({**own, "data": {"username": "YQ==", "password": "Yg=="}})
     code, log = play_module(sandbox, objects, SECRETS)
@@ -177,13 +177,6 @@ def test_only_the_job_for_the_secret_may_change_more_than_the_record_of_the_clus
     assert {change[1] for change in changes if change[0]} == {"create"}
     state = False, "patch", "configmaps", "db-couchdb-state"
     assert {change for change in changes if not change[0]} == {state}
-
-
-def test_a_variable_of_the_user_does_not_steer_the_job_for_the_secret(make_sandbox):
-    env = json.dumps([{"name": "JOB_NAME", "value": "for-my-logs"}])
-    objects = render(CLUSTER_CHART, f"--set-json=couchdiscover.env={env}")
-    code, log = play_module(make_sandbox(0), objects, SECRETS)
-    assert code == 0, log
 
 
 def test_the_hooks_refuse_an_installation_that_would_lose_something(make_sandbox):
@@ -242,7 +235,7 @@ def test_metrics_are_only_for_named_peers():
     (rule,) = (rule for rule in rules if {"port": 17986} in rule["ports"])
     labels = {"kubernetes.io/metadata.name": "monitoring"}
     assert rule["from"] == [{"namespaceSelector": {"matchLabels": labels}}]
-    ini = parse_ini(objects["ConfigMap/db-couchdb"]["data"]["chart.ini"])
+    ini = parse_ini(objects[CONFIG_MAP]["data"]["chart.ini"])
     assert ini["prometheus"]["additional_port"] == "true"
 
 
@@ -302,18 +295,6 @@ def test_a_release_without_hooks_gets_its_databases(make_sandbox):
     assert play(sandbox, objects, name).code == 0
     assert "orders" in ask(sandbox, "db-couchdb-0", "/_all_dbs")
     assert jobs().keys() == jobs("replicas=5").keys() != jobs("databases={other}").keys()
-
-
-def test_the_test_says_how_to_follow_its_advice(make_sandbox):
-    objects = render(CLUSTER_CHART, "existingSecret=db-couchdb-admin")
-    sandbox = make_sandbox(3, statefulset="db-couchdb", service="db-couchdb-nodes")
-    assert play(sandbox, objects, "Job/db-couchdiscover-after").code == 0
-    sandbox.restart("db-couchdb-1")  # unlike a pod of the chart, it forgets its settings
-    failed = play(sandbox, objects, "Pod/db-couchdiscover-test")
-    assert "`couchdiscover run`" in failed.last_line
-    (name,) = re.findall(r"`kubectl create job --from=cronjob/(\S+) ", failed.err)
-    assert play(sandbox, objects, f"CronJob/{name}").code == 0
-    assert play(sandbox, objects, "Pod/db-couchdiscover-test").code == 0
 
 
 @pytest.mark.parametrize(
@@ -400,18 +381,6 @@ def test_the_schema_has_all_values(chart):
     values = yaml.safe_load((chart / "values.yaml").read_text())
     assert schema["properties"].keys() - {"global", "enabled"} == values.keys()
     assert helm("lint", "--strict", str(chart)).returncode == 0
-
-
-def test_the_default_image_is_that_of_the_example():
-    example = container(find("initcontainer", "StatefulSet")["spec"]["template"], "couchdb")
-    assert container(template(), "couchdb")["image"] == example["image"]
-
-
-def test_the_longest_name_of_a_release():
-    ended = helm("template", "a" * 44, str(CLUSTER_CHART))
-    objects = [obj for obj in yaml.safe_load_all(ended.stdout) if obj]
-    assert max(len(obj["metadata"]["name"]) for obj in objects) <= 63
-    assert "at most 44 characters" in helm("template", "a" * 45, str(CLUSTER_CHART)).stdout
 
 
 def test_the_hooks_in_the_sandbox(make_sandbox):

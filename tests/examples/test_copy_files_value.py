@@ -14,16 +14,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # they download Helm
 HOOKS = {"Job/db-couchdiscover-before", "Job/db-couchdiscover-after"}
 
 
-@pytest.fixture(scope="module", params=["couchdb-cluster", "example"])
-def off_and_on(request, tmp_path_factory):
-    """A chart's objects by default, and with ``copyFiles``. Helm sees no cluster."""
-    if request.param == "example":
-        chart, value = example_chart(tmp_path_factory.mktemp("helm")), UUID
-    else:
-        chart, value = CLUSTER_CHART, "databases={orders}"  # adds another Job
-    return render(chart, value), render(chart, value, "couchdiscover.copyFiles=true")
-
-
 def rules_by_workload(objects):
     """Returns the permissions of each object that has pods."""
     return {
@@ -33,8 +23,15 @@ def rules_by_workload(objects):
     }
 
 
-def test_only_the_two_hooks_get_the_option_and_one_more_rule(off_and_on):
-    off, on = off_and_on
+@pytest.mark.parametrize("source", ["couchdb-cluster", "example"])
+def test_only_the_two_hooks_get_the_option_and_one_more_rule(tmp_path, source):
+    """The rule covers pods beyond the replicas, because a scale-down copies from such pods, and
+    ``ordinals.start`` shifts the numbers upwards."""
+    if source == "example":
+        chart, value = example_chart(tmp_path), UUID
+    else:
+        chart, value = CLUSTER_CHART, "databases={orders}"  # adds another Job
+    off, on = render(chart, value), render(chart, value, "couchdiscover.copyFiles=true")
     assert "pods/exec" not in str(off)
     assert "--copy-files" not in str(off)
     assert on["StatefulSet/db-couchdb"] == off["StatefulSet/db-couchdb"], "no pod restarts"
@@ -42,14 +39,9 @@ def test_only_the_two_hooks_get_the_option_and_one_more_rule(off_and_on):
     before, after = rules_by_workload(off), rules_by_workload(on)
     assert {"StatefulSet/db-couchdb", "CronJob/db-couchdiscover"} < after.keys()
     assert {name: rules[:-1] if name in HOOKS else rules for name, rules in after.items()} == before
-    for obj in on.values():
+    for rule in (after[hook][-1] for hook in HOOKS):
+        assert (rule["resources"], rule["verbs"]) == (["pods/exec"], ["get", "create"])
+        assert all(re.fullmatch(r"db-couchdb-\d+", name) for name in rule["resourceNames"])
+        assert {"db-couchdb-0", "db-couchdb-4", "db-couchdb-99"} < {*rule["resourceNames"]}
+    for obj in (obj for name, obj in on.items() if obj != off.get(name)):
         validate(obj)
-
-
-@pytest.mark.parametrize("hook", sorted(HOOKS))
-def test_the_rule_covers_only_pods_of_the_statefulset_even_beyond_its_replicas(off_and_on, hook):
-    """A scale-down copies from such pods, and ``ordinals.start`` shifts the numbers upwards."""
-    rule = rules_by_workload(off_and_on[1])[hook][-1]
-    assert (rule["resources"], rule["verbs"]) == (["pods/exec"], ["get", "create"])
-    assert all(re.fullmatch(r"db-couchdb-\d+", name) for name in rule["resourceNames"])
-    assert {"db-couchdb-0", "db-couchdb-4", "db-couchdb-99"} < {*rule["resourceNames"]}

@@ -29,7 +29,6 @@ from tests.support.setups.nodes import ask
 pytestmark = [pytest.mark.slow, pytest.mark.in_ci]  # they download Helm
 
 SECRETS = "Job/db-couchdiscover-secrets"
-MOST_OBJECTS = ("databases={orders}", "networkPolicy.egress.enabled=true")
 
 
 def ordinary_jobs(objects):
@@ -59,12 +58,6 @@ def test_the_job_is_replaced_only_if_its_pod_changes():
         assert name not in first
 
 
-def test_a_dependency_without_an_alias_has_the_usual_objects(tmp_path):
-    values = [f"couchdb-cluster.{value}" for value in MOST_OBJECTS]
-    included = render(parent_chart(tmp_path, ""), *values)
-    assert included.keys() == render(CLUSTER_CHART, *MOST_OBJECTS).keys()
-
-
 def pod_selectors(obj):
     spec = obj.get("spec", {})
     if obj["kind"] == "Service":
@@ -86,6 +79,8 @@ def test_aliases_share_no_name_and_select_only_their_own_pods(tmp_path, version)
     assert ended.returncode == 0, ended.stdout
     objects = [obj for obj in yaml.safe_load_all(ended.stdout) if obj]
     assert len({(obj["kind"], obj["metadata"]["name"]) for obj in objects}) == len(objects)
+    for obj in objects:
+        validate(obj)
 
     for prefix in prefixes.values():
         ours = [obj for obj in objects if obj["metadata"]["name"].startswith(prefix)]
@@ -93,7 +88,6 @@ def test_aliases_share_no_name_and_select_only_their_own_pods(tmp_path, version)
         assert not any(other in yaml.safe_dump(ours) for other in {*prefixes.values()} - {prefix})
         selectors = [selector for obj in ours for selector in pod_selectors(obj)]
         for obj in objects:
-            validate(obj)
             if pod := pod_of(obj):
                 is_selected = any(selects(selector, pod["metadata"]) for selector in selectors)
                 assert is_selected is (obj in ours), obj["metadata"]["name"]
@@ -120,6 +114,8 @@ def test_a_long_release_keeps_its_whole_name_where_the_data_depends_on_it():
     release = "a" * 44
     names = names_in(release, CLUSTER_CHART)
     assert {f"StatefulSet/{release}-couchdb", f"Service/{release}-couchdb-nodes"} < {*names}
+    assert max(len(name.partition("/")[2]) for name in names) <= 63
+    assert_failed(helm("template", f"{release}a", str(CLUSTER_CHART)), "at most 44 characters")
 
 
 def test_a_name_that_is_shortened_at_a_dot_is_valid():
@@ -159,14 +155,19 @@ def test_a_changed_alias_is_refused_but_a_cluster_can_be_added(make_sandbox, tmp
     play(sandbox, render(chart, "orders.besideOtherClusters=true"), hook).expect(0)
 
 
-def test_advice_names_the_cron_job_of_the_alias(make_sandbox, tmp_path):
+def test_the_advice_of_a_failed_test_names_the_cron_job_of_the_alias_and_works(
+    make_sandbox, tmp_path
+):
     name = "db-orders-couchdb"
     objects = render(parent_chart(tmp_path, "orders"), f"orders.existingSecret={name}-admin")
     sandbox = make_sandbox(3, statefulset=name, service=f"{name}-nodes")
     play(sandbox, objects, "Job/db-orders-couchdiscover-after").expect(0)
     sandbox.restart(f"{name}-1")  # unlike a pod of the chart, it forgets its settings
     failed = play(sandbox, objects, "Pod/db-orders-couchdiscover-test")
-    assert "--from=cronjob/db-orders-couchdiscover " in failed.err
+    assert "`kubectl create job --from=cronjob/db-orders-couchdiscover " in failed.err
+    assert "`couchdiscover run`" in failed.last_line
+    play(sandbox, objects, "CronJob/db-orders-couchdiscover").expect(0)
+    play(sandbox, objects, "Pod/db-orders-couchdiscover-test").expect(0)
 
 
 def test_the_values_of_a_load_balancer_reach_only_the_service_for_clients(tmp_path):

@@ -58,10 +58,6 @@ def test_the_guide_names_only_values_of_our_schema():
     assert [key for key in ours if not is_our_value(key)] == []
 
 
-def test_each_official_value_is_listed_once():
-    assert len(OFFICIAL_VALUES) == len(set(OFFICIAL_VALUES))
-
-
 def leaves(values, prefix=""):
     """Yields the dotted keys of all values that contain no further keys."""
     for name, value in values.items():

@@ -71,9 +71,11 @@ def test_only_the_owner_is_named_afterwards_also_after_a_corrected_typo(copy):
     assert texts(copy) == after
 
 
-def test_the_check_changes_nothing_and_finds_even_a_single_foreign_image(copy):
+def test_a_refusal_changes_nothing_and_the_check_finds_even_a_single_foreign_image(copy):
     before = texts(copy)
     assert "name another owner" in set_owner(copy, "--check", "Another-One").stderr
+    for owner in ("your.account", "two words", f"{OWNER}0", ""):
+        assert "is not a GitHub account" in set_owner(copy, owner).stderr
     assert texts(copy) == before
     set_owner(copy, OWNER)
     assert set_owner(copy, "--check", OWNER).returncode == 0
@@ -82,11 +84,6 @@ def test_the_check_changes_nothing_and_finds_even_a_single_foreign_image(copy):
     values = copy / "charts" / "couchdiscover" / "values.yaml"
     values.write_text(values.read_text().replace(OWNER.lower(), "another-one"))
     assert set_owner(copy, "--check", OWNER).returncode == 1
-
-
-def test_an_impossible_account_is_refused(copy):
-    for owner in ("your.account", "two words", f"{OWNER}0", ""):
-        assert "is not a GitHub account" in set_owner(copy, owner).stderr
 
 
 def test_one_command_makes_the_next_version(copy):

@@ -7,13 +7,12 @@ that had work to do, such as a drain or a refusal. ``tests/e2e`` runs the Jobs.
 import base64
 import copy
 import json
-import shutil
 from typing import Any
 
 import pytest
-import yaml
 
 from tests.e2e.cluster.programs import HELM_3
+from tests.support.manifests.deployments import parent_chart
 from tests.support.manifests.helm import CLUSTER_CHART, example_values, render
 from tests.support.manifests.jobs import rules_of
 from tests.support.stubs.lookups import FakeCluster
@@ -228,11 +227,7 @@ def test_the_receipt_of_an_upgrade_is_only_for_its_statefulset(cluster):
 
 
 def test_a_parent_chart_skips_hooks_too(cluster, tmp_path):
-    parent = tmp_path / "parent"
-    shutil.copytree(CLUSTER_CHART, parent / "charts" / CLUSTER_CHART.name)
-    dependencies = [{"name": CLUSTER_CHART.name, "version": "*"}]
-    about = {"apiVersion": "v2", "name": "a", "version": "1.0.0", "dependencies": dependencies}
-    (parent / "Chart.yaml").write_text(yaml.safe_dump(about))
+    parent = parent_chart(tmp_path, "")
     install(cluster)
     assert jobs_at("upgrade", cluster.render(parent, UPGRADE, "appImage=newer")) == set()
 
