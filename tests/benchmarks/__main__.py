@@ -54,7 +54,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--runs", type=int, default=7, help="runs of each case [7]")
-    parser.add_argument("--documents", type=int, default=50_000, help="documents to move [50000]")
+    parser.add_argument("--documents", type=int, default=20_000, help="documents to move [20000]")
     parser.add_argument("--size", type=int, help="the size of a long part [see below]")
     official_help = "folder of the official chart, for the part charts"
     parser.add_argument("--official", type=Path, metavar="FOLDER", help=official_help)

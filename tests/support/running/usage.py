@@ -19,11 +19,10 @@ class Cost:
 
 @dataclass(frozen=True)
 class Usage:
-    """The cost of a command, its peak memory in MiB, and its number of threads."""
+    """The cost of a command, and its peak memory in MiB."""
 
     cost: Cost
     memory: float
-    threads: int
 
 
 def processor_seconds(pid: int) -> float:
@@ -39,7 +38,7 @@ def watch(
     code: int = 0,
     log: IO[str] | None = None,
 ) -> Usage:
-    """Runs a command, and measures its time, peak memory and threads (Linux only).
+    """Runs a command, and measures its time and peak memory (Linux only).
 
     Its stderr goes to ``log``. Raises RuntimeError if it does not exit with ``code``.
     """
@@ -51,7 +50,7 @@ def watch(
         stderr=log or subprocess.DEVNULL,
     )
     # Not rusage's maxrss, which includes the memory of the parent process at the fork.
-    memory, threads = 0.0, 0
+    memory = 0.0
     status = Path(f"/proc/{process.pid}/status")
     while True:
         pid, ended, usage = os.wait4(process.pid, os.WNOHANG)
@@ -63,10 +62,9 @@ def watch(
             facts = {}
         if "VmHWM" in facts:
             memory = max(memory, int(facts["VmHWM"].split()[0]) / 1024)
-            threads = max(threads, int(facts["Threads"]))
         time.sleep(0.02)
     seconds = time.monotonic() - started
     process.returncode = os.waitstatus_to_exitcode(ended)
     if process.returncode != code:
         raise RuntimeError(f"{command} exited with {process.returncode}")
-    return Usage(Cost(seconds, usage.ru_utime + usage.ru_stime), memory, threads)
+    return Usage(Cost(seconds, usage.ru_utime + usage.ru_stime), memory)
