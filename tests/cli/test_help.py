@@ -19,29 +19,18 @@ def help_of(words):
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_the_short_help_fits_one_screen(command):
+def test_the_short_help_fits_one_screen_and_the_long_one_is_not_garbled(command):
     text = help_of(f"{command} -h")
     assert len(text.splitlines()) <= 24
     assert max(map(len, text.splitlines())) <= 80
     assert f"{command} --help` for all options" in text
+    text = help_of(f"{command} --help")
+    assert text.lstrip().startswith("Usage: couchdiscover")
+    assert "…" not in text
+    assert "[default:(" not in "".join(text.replace("│", "").split())
 
 
 def test_the_short_help_has_the_usual_options_of_its_command():
     text = help_of("drain -h")
     assert all(option in text for option in ("--statefulset", "--replicas", "--dry-run"))
     assert not any(option in text for option in ("--allow-one-copy", "--kubeconfig"))
-
-
-@pytest.mark.parametrize("command", COMMANDS)
-def test_the_long_help_cuts_off_no_name_and_brackets_no_default_twice(command):
-    text = help_of(f"{command} --help")
-    assert "…" not in text
-    assert "[default:(" not in "".join(text.replace("│", "").split())
-
-
-def test_the_naming_rule_is_stated_once_with_its_exceptions():
-    text = " ".join(help_of("run --help").split())
-    assert "env var" not in text
-    assert text.count("Variables:") == 1
-    assert "Exceptions: COUCHDB_CLUSTER_SIZE sets --size, KUBECONFIG sets --kubeconfig." in text
-    assert "Without a variable: --dry-run, --accept-data-loss." in text

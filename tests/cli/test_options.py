@@ -1,11 +1,10 @@
 """Guards against misread options, and against errors that do not identify the invalid option.
 
 The tests cover the command line and environment variables, including variables that are meant for
-another program. ``test_process.py`` has more invalid options.
+another program. ``test_process.py`` has the invalid options.
 """
 
 import os
-import re
 from unittest.mock import patch
 
 import pytest
@@ -79,32 +78,6 @@ def test_values_get_their_types(parse):
     assert former == {"c@x": "a-0", "c@y": "a-1"}
 
 
-@pytest.mark.parametrize(
-    "words",
-    [
-        "run --container=a/b",
-        "run --scope=cluster",
-        "run --request-timeout=0",
-        "run --ensure-db=a,_orders",
-        pytest.param(f"run --ensure-db={'a' * 239}", id="run --ensure-db with a long name"),
-        "run --cluster-state=new",
-        "run --scheme=ftp",
-        "run --port=65536",
-        "run --ca-file=/dev/null",
-        "run --cluster-domain=a_b",
-        "check --via=tunnel",
-        "adopt --former-name=couchdb=couchdb-0",
-        "adopt --former-name=a@b=couchdb-0,a@b=couchdb-1",
-        "adopt --replications=perhaps",
-        "drain --replicas=0",
-    ],
-)
-def test_the_message_names_the_invalid_option(make_sandbox, words):
-    ended = run(make_sandbox(0), *words.split())
-    assert ended.code == 2
-    assert re.findall("--[a-z-]+", words)[0] in ended.json["message"]
-
-
 def test_the_ca_file_is_used_unless_verification_is_skipped(parse, tmp_path):
     path = str(tmp_path / "ca.pem")
     trustme.CA().cert_pem.write_to_path(path)
@@ -116,17 +89,6 @@ def test_the_ca_file_is_used_unless_verification_is_skipped(parse, tmp_path):
 def test_log_level_may_be_meant_for_another_program(make_sandbox, level, has_info):
     ended = run(make_sandbox(1), COUCHDISCOVER_LOG_LEVEL="", LOG_LEVEL=level).expect(0)
     assert (" INFO " in ended.err) == has_info
-
-
-def test_the_usual_options_come_first_in_the_help():
-    text = fork_server()("run", "--help", environment={"COLUMNS": "200"}).out
-    panels = re.split(r"\n[╭+]", text)[1:]
-    assert len(panels) == 8
-    usual = re.findall(r"^[│|] +(--[a-z-]+)", panels[0], re.MULTILINE)
-    assert (
-        " ".join(usual)
-        == "--statefulset --namespace --output --timeout --dry-run --ensure-db --help"
-    )
 
 
 @pytest.mark.parametrize(

@@ -44,6 +44,21 @@ INVALID = {
     "--log-format yaml": "--log-format",
     "--sync-settings-from couchdb-7": "couchdb-7",
     "--scope pod": "--scope",
+    "--container a/b": "--container",
+    "--scope cluster": "--scope",
+    "--request-timeout 0": "--request-timeout",
+    "--ensure-db a,_orders": "--ensure-db",
+    f"--ensure-db {'a' * 239}": "--ensure-db",
+    "--cluster-state new": "--cluster-state",
+    "--scheme ftp": "--scheme",
+    "--port 65536": "--port",
+    "--ca-file /dev/null": "--ca-file",
+    "--cluster-domain a_b": "--cluster-domain",
+    "check --via tunnel": "--via",
+    "adopt --former-name=couchdb=couchdb-0": "--former-name",
+    "adopt --former-name=a@b=couchdb-0,a@b=couchdb-1": "--former-name",
+    "adopt --replications perhaps": "--replications",
+    "drain --replicas 0": "--replicas",
     "plan --wait": "--wait",
     "check --dry-run": "--dry-run",
     "COUCHDB_CLUSTER_SIZE=three": "three",
@@ -54,11 +69,11 @@ INVALID = {
 }
 
 
-@pytest.mark.parametrize("words", INVALID)
+@pytest.mark.parametrize("words", INVALID, ids=lambda words: words[:50])
 def test_an_invalid_option_exits_with_2_before_any_request(make_sandbox, words):
     """Invalid options are reported in the same JSON format as other errors."""
-    options = [word for word in words.split() if "=" not in word]
-    variables = dict(word.split("=") for word in words.split() if "=" in word)
+    options = [word for word in words.split() if not word.startswith("COUCHD")]
+    variables = dict(word.split("=") for word in words.split() if word not in options)
     ended = run(make_sandbox(1), *options, **variables).expect(2, requests=[])
     assert (ended.json["result"], ended.json["exit_code"]) == ("invalid_config", 2)
     assert INVALID[words] in ended.json["message"]
@@ -73,9 +88,7 @@ def test_a_malformed_kubeconfig_exits_with_2_and_names_the_file(tmp_path, conten
     assert str(path) in ended.json["message"]
 
 
-def test_help_and_version_are_printed_without_any_configuration():
-    for words in (["--help"], ["-h"], ["run", "--help"], ["check", "-h"]):
-        assert fork_server()(*words, environment={}).out.lstrip().startswith("Usage: couchdiscover")
+def test_the_version_is_printed_without_any_configuration():
     assert fork_server()("--version", environment={}).out == f"couchdiscover {__version__}\n"
 
 

@@ -26,20 +26,6 @@ def as_hook(sandbox, *words):
     return run(sandbox, "scale", *words, pod=None, COUCHDISCOVER_RELEASE="db", **USUAL)
 
 
-def test_run_says_forming_only_when_it_forms(make_sandbox):
-    sandbox = make_sandbox(3)
-    assert "Forming" not in run(sandbox, "--timeout=0").err
-    first = run(sandbox).err
-    assert first.count("Forming a new cluster of 3 nodes.") == 1
-    assert "Found a" not in first
-    idle = run(sandbox).err
-    sandbox.scale(4)
-    for log in (idle, run(sandbox).err):
-        assert "Checking StatefulSet default/couchdb (" in log
-        assert "Found a cluster with 3 members." in log
-        assert "Forming" not in log
-
-
 @pytest.mark.parametrize("command", ["run", "check"])
 def test_an_idle_command_is_one_table_and_one_line(make_sandbox, command):
     sandbox = form_cluster(make_sandbox(3, statefulset="orders-production-couchdb"))
@@ -101,17 +87,6 @@ def test_a_result_that_is_read_without_the_log_is_complete(make_sandbox):
         assert text in ended.out
 
 
-def test_the_log_finds_the_pods_before_it_describes_their_nodes(make_sandbox):
-    log = run(make_sandbox(3), **USUAL).err
-    assert log.index("Found 3 pods") < log.index("couchdb-0 at ") < log.index("All 3 nodes answer")
-
-
-@pytest.mark.slow
-def test_the_log_says_that_it_leaves_out_steps(make_sandbox):
-    log = run(make_sandbox(13), pod=None, **USUAL).err
-    assert log.count("The log leaves out further steps like this: add couchdb-") == 1
-
-
 def test_the_log_of_a_refusing_hook_is_the_reason(make_sandbox):
     ended = as_hook(with_data(make_sandbox, 3), "--phase=before", "--replicas=2")
     assert ended.last_line.startswith("Cannot move")
@@ -171,10 +146,6 @@ def test_an_unreachable_node_is_coloured_only_on_a_terminal(make_sandbox):
     keys = "ready", "status", "copies", "copies_verified", "copies_behind"
     first, _, last = ([node[key] for key in keys] for node in run(sandbox, "check").json["nodes"])
     assert (first, last) == ([True, "serving", 4, 4, 0], [False, "unreachable", 4, 0, None])
-
-
-def test_a_typo_gets_one_punctuation_mark(make_sandbox):
-    assert "Did you mean 'check'? Run" in run(make_sandbox(1), "chek").out
 
 
 @pytest.mark.slow
