@@ -109,17 +109,6 @@ def test_an_error_repeats_no_secret(api, before):
     assert "a-new" not in text
 
 
-def test_a_session_is_extended_by_the_cookies_in_later_answers(api):
-    def answer(cookie):
-        return Response(200, {"status": "ok"}, {"set-cookie": f"AuthSession={cookie}; Path=/"})
-
-    node = client(api, answer("first"), answer("second"), answer("third"))
-    node.open_session()
-    assert (node.up(), node.up()) == ("ok", "ok")
-    cookies = [request.headers.get("cookie") for request in api.requests]
-    assert cookies == [None, "AuthSession=first", "AuthSession=second"]
-
-
 def connect_to(sandbox):
     credentials = Credentials(sandbox.deployment.user, sandbox.deployment.password)
     server = Server("couchdb-0", HOST, Address(*sandbox.address("couchdb-0")))
@@ -139,15 +128,17 @@ def test_a_real_node_extends_a_session_beyond_its_timeout(real_sandbox):
     assert session["info"]["authenticated"] == "cookie"
 
 
-def test_a_session_that_an_error_has_renewed_falls_back_to_the_password(api):
+def test_each_answer_renews_the_session_which_still_falls_back_to_the_password(api):
     opened = Response(200, {"ok": True}, {"set-cookie": "AuthSession=first; Path=/"})
     conflict = Response(409, {"error": "conflict"}, {"set-cookie": "AuthSession=second; Path=/"})
     ended = Response(401, {"error": "unauthorized"})
-    node = client(api, opened, conflict, ended, Response(200, ["_dbs", "a"]))
+    up = Response(200, {"status": "ok"}, {"set-cookie": "AuthSession=later; Path=/"})
+    node = client(api, opened, up, conflict, ended, Response(200, ["_dbs", "a"]))
     node.open_session()
+    assert node.up() == "ok"
     assert node.files()
     cookies = [request.headers.get("cookie") for request in api.requests]
-    assert cookies == [None, "AuthSession=first", "AuthSession=second", None]
+    assert cookies == [None, "AuthSession=first", "AuthSession=later", "AuthSession=second", None]
 
 
 def test_a_session_replaces_the_password_until_it_expires(api):

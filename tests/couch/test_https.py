@@ -30,16 +30,9 @@ def encrypted(make, authority, names):
     return make(2, tls=context)
 
 
-def test_a_cluster_with_https(make_sandbox, authority, tmp_path):
-    sandbox = encrypted(make_sandbox, authority, NAMES)
-    trusting = {"COUCHDISCOVER_CA_FILE": str(tmp_path / "ca.pem")}
-    assert run(sandbox, **trusting).code == 0
-    sandbox.scale(3)
-    assert run(sandbox, pod="couchdb-2", **trusting).code == 0
-    assert run(sandbox, "check", **trusting).code == 0
-
-
-def test_a_ca_from_the_environment(make_sandbox, authority, tmp_path):
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_a_cluster_forms_and_grows_with_a_ca_from_each_source(make_sandbox, authority, tmp_path):
     sandbox = encrypted(make_sandbox, authority, NAMES)
     right, missing = str(tmp_path / "ca.pem"), str(tmp_path / "missing.pem")
     ended = run(sandbox, SSL_CERT_FILE=missing)
@@ -47,7 +40,9 @@ def test_a_ca_from_the_environment(make_sandbox, authority, tmp_path):
     assert f"Cannot read CA certificates from {missing}" in ended.json["message"]
     assert run(sandbox, SSL_CERT_FILE=right).code == 0
     assert run(sandbox, REQUESTS_CA_BUNDLE=right, SSL_CERT_FILE=missing).code == 0
-    assert run(sandbox, "--ca-file", right, REQUESTS_CA_BUNDLE=missing).code == 0
+    assert run(sandbox, "check", "--ca-file", right, REQUESTS_CA_BUNDLE=missing).code == 0
+    sandbox.scale(3)
+    assert run(sandbox, pod="couchdb-2", COUCHDISCOVER_CA_FILE=right).code == 0
 
 
 def test_plain_http_needs_no_ca(make_sandbox):

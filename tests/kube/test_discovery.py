@@ -265,11 +265,24 @@ def test_the_dns_policy_does_not_hide_a_missing_service(kubernetes):
 
 def test_a_pod_with_the_same_name_in_another_namespace(kubernetes):
     """Manually written Endpoints may contain one, and Kubernetes mirrors them to slices."""
-    assert addresses(kubernetes.discover()) == {pod: f"{ip}:5984" for pod, ip in PUBLISHED.items()}
     slices = recorded("endpointslices-5-all-ready")
     slices["items"][0]["endpoints"][0]["targetRef"]["namespace"] = "elsewhere"
     kubernetes.publish(slices)
     assert addresses(kubernetes.discover())["couchdb-1"] == ""
+
+
+@pytest.mark.parametrize("maker", [None, "", "endpointslice-controller.karmada.io"])
+def test_slices_of_another_kubernetes_cluster_are_ignored(kubernetes, maker):
+    """Tools that share Services between clusters add slices with the same pod names."""
+    slices = recorded("endpointslices-5-all-ready")
+    theirs, label = slices["items"][0], "endpointslice.kubernetes.io/managed-by"
+    theirs["metadata"]["name"] = "imported"
+    theirs["metadata"]["labels"][label] = maker
+    if maker is None:
+        del theirs["metadata"]["labels"][label]
+    theirs["endpoints"][0]["addresses"] = ["10.9.9.9"]
+    kubernetes.publish(slices)
+    assert addresses(kubernetes.discover()) == {pod: f"{ip}:5984" for pod, ip in PUBLISHED.items()}
 
 
 def only_endpoints(kubernetes, name):
