@@ -5,10 +5,9 @@ The advice depends on the cause, so the likeliest one must be reported.
 
 import socket
 
-import pytest
-
 from couchdiscover.cluster.nodes import UNHEARD, host_of
 from couchdiscover.observe.connectivity import Connector, likeliest_cause
+from tests.support.cases import cases
 from tests.support.stubs.observations import DEAD, member, name, names, node, observation
 from tests.support.stubs.scripted import ScriptedNodes, error
 
@@ -16,18 +15,13 @@ POD_HOST, API_HOST = host_of(name(1)), "kubernetes.default.svc"
 COOKIE = "use the same Erlang cookie"
 
 
-@pytest.mark.parametrize(
-    ("resolving", "topology", "cause"),
-    [
-        pytest.param([API_HOST], {}, f"-name to {POD_HOST}", id="a wrong host name"),
-        pytest.param([API_HOST, POD_HOST], {}, COOKIE, id="a wrong cookie is not blamed on DNS"),
-        pytest.param([], {}, COOKIE, id="outside Kubernetes no name resolves"),
-        pytest.param([], {"lacks_cookie": True}, "no Erlang cookie", id="no cookie"),
-        pytest.param(
-            [], {"hides_unready_pods": True}, "publishNotReadyAddresses", id="hidden pods"
-        ),
-        pytest.param([], {"service_problem": "no Service"}, "no Service", id="no Service"),
-    ],
+@cases(
+    ("a wrong host name", [API_HOST], {}, f"-name to {POD_HOST}"),
+    ("a wrong cookie is not blamed on DNS", [API_HOST, POD_HOST], {}, COOKIE),
+    ("outside Kubernetes no name resolves", [], {}, COOKIE),
+    ("no cookie", [], {"lacks_cookie": True}, "no Erlang cookie"),
+    ("hidden pods", [], {"hides_unready_pods": True}, "publishNotReadyAddresses"),
+    ("no Service", [], {"service_problem": "no Service"}, "no Service"),
 )
 def test_dns_and_topology_decide_the_likeliest_cause_of_a_disconnection(
     monkeypatch, resolving, topology, cause
@@ -40,13 +34,10 @@ def test_dns_and_topology_decide_the_likeliest_cause_of_a_disconnection(
     assert cause in likeliest_cause(observation(**topology).topology, node(1))
 
 
-@pytest.mark.parametrize(
-    ("answer", "errors"),
-    [
-        pytest.param({}, [], id="it connects"),
-        pytest.param(error(412, "nodedown", "no node"), ["no node"], id="the member is down"),
-        pytest.param(error(500, "timeout"), [UNHEARD], id="the member could be running"),
-    ],
+@cases(
+    ("it connects", {}, []),
+    ("the member is down", error(412, "nodedown", "no node"), ["no node"]),
+    ("the member could be running", error(500, "timeout"), [UNHEARD]),
 )
 def test_connecting_to_a_member_without_a_pod(answer, errors):
     seen = observation(member(0, DEAD, connected=names(0)), size=1)
@@ -56,12 +47,9 @@ def test_connecting_to_a_member_without_a_pod(answer, errors):
     assert (DEAD in found.connected) == (not errors)
 
 
-@pytest.mark.parametrize(
-    ("own_pod", "tried"),
-    [
-        pytest.param(None, [{name(1)}, {name(0)}, {name(1)}], id="a Job tries all connections"),
-        pytest.param(0, [{name(1)}, {name(0)}, set()], id="a pod tries only those of its node"),
-    ],
+@cases(
+    ("a Job tries all connections", None, [{name(1)}, {name(0)}, {name(1)}]),
+    ("a pod tries only those of its node", 0, [{name(1)}, {name(0)}, set()]),
 )
 def test_which_connections_are_tried(own_pod, tried):
     """couchdb-1 has no connection."""

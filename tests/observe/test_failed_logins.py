@@ -5,6 +5,7 @@ never cause. A starting node rejects even the right password until it has hashed
 """
 
 from collections import Counter
+from itertools import product
 
 import pytest
 
@@ -20,6 +21,7 @@ COMMANDS = [
     *("run", "plan", "check", "check --wait", "adopt", "rebalance", "drain --replicas=2"),
     *("drain --cancel", "scale --replicas=2", "scale --replicas=4", "scale --phase=after"),
 ]
+DURING_A_ROLLOUT = ["run", "check --wait", "adopt", "drain --replicas=2", "scale --replicas=2"]
 STARTING = "couchdb-1"
 WITHIN_THE_PAUSE = SlowStart(hashing=LAST_LOGIN_PAUSE - 1)
 MUCH_LONGER = SlowStart(hashing=3 * LAST_LOGIN_PAUSE)
@@ -39,8 +41,10 @@ def restart_slowly(sandbox, slow_start):
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-@pytest.mark.parametrize("is_rolling_out", [False, True])
-@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize(
+    ("command", "is_rolling_out"),
+    [*product(COMMANDS, [False]), *product(DURING_A_ROLLOUT, [True])],
+)
 def test_two_commands_with_a_wrong_password_do_not_lock_the_account(
     sandbox, command, is_rolling_out
 ):

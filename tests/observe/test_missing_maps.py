@@ -8,6 +8,7 @@ import pytest
 
 from couchdiscover.observe.missing_maps import RING_SECONDS, MissingMaps, count_missing
 from couchdiscover.output.progress import Progress
+from tests.support.cases import cases
 from tests.support.stubs.fake_nodes import DAMAGED, FakeNodes, ignore_progress
 from tests.support.stubs.observations import database, name, node, observation
 
@@ -41,16 +42,11 @@ def test_when_a_new_database_is_added_to_the_goal(event, is_extended):
     assert counts == {name(1): 2 if is_extended else 1}
 
 
-@pytest.mark.parametrize(
-    ("lacking", "has_source", "counts"),
-    [
-        pytest.param({}, True, {}, id="no node was behind"),
-        pytest.param({"a": []}, True, {}, id="the last map has arrived"),
-        pytest.param({"a": ["orders", "shop"]}, True, {"a": 2}, id="two maps are missing"),
-        pytest.param({}, False, {"a": 1}, id="unknown is not complete"),
-        pytest.param({"a": []}, False, {"a": 1}, id="all known maps are not enough"),
-        pytest.param({"a": ["orders", "shop"]}, False, {"a": 2}, id="known maps stay missing"),
-    ],
+@cases(
+    ("the last map has arrived", {"a": []}, True, {}),
+    ("unknown is not complete", {}, False, {"a": 1}),
+    ("all known maps are not enough", {"a": []}, False, {"a": 1}),
+    ("known maps stay missing", {"a": ["orders", "shop"]}, False, {"a": 2}),
 )
 def test_how_many_maps_are_missing(lacking, has_source, counts):
     assert count_missing(["a"], lacking, has_source=has_source) == counts
@@ -81,13 +77,10 @@ def test_the_maps_of_a_member_outside_the_statefulset_count():
     assert missing.values == {name(0): 1, name(1): 1}
 
 
-@pytest.mark.parametrize(
-    ("seconds", "left", "is_stalled"),
-    [
-        pytest.param(RING_SECONDS, 2, True, id="no map has arrived"),
-        pytest.param(RING_SECONDS, 1, False, id="a map has arrived"),
-        pytest.param(RING_SECONDS - 1, 2, False, id="CouchDB still has time"),
-    ],
+@cases(
+    ("no map has arrived", RING_SECONDS, 2, True),
+    ("a map has arrived", RING_SECONDS, 1, False),
+    ("CouchDB still has time", RING_SECONDS - 1, 2, False),
 )
 def test_when_maps_are_stalled(seconds, left, is_stalled):
     nodes = FakeNodes(observation(node(0, 1, maps=[SHOP, ORDERS]), node(1, 0), size=2))

@@ -3,25 +3,21 @@
 For example, a database is not new merely because the node that knows it has returned.
 """
 
-import pytest
-
 from couchdiscover.cluster.nodes import Config, MaintenanceOwner
 from couchdiscover.observe.new_databases import NewDatabases
+from tests.support.cases import cases
 from tests.support.stubs.observations import SAME, database, member, names, observation
 
 SHOP = database("shop", 0, 1)
 REFILLING = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.REFILL)
 
 
-@pytest.mark.parametrize(
-    ("changes", "is_new"),
-    [
-        pytest.param({"uptime": 110.0}, True, id="only time has passed"),
-        pytest.param({"uptime": 5.0}, False, id="a restart"),
-        pytest.param({"uuid": "new"}, False, id="another volume"),
-        pytest.param({"connected": names(0)}, False, id="a lost connection"),
-        pytest.param({"config": REFILLING}, False, id="the maintenance mode has begun"),
-    ],
+@cases(
+    ("only time has passed", {"uptime": 110.0}, True),
+    ("a restart", {"uptime": 5.0}, False),
+    ("another volume", {"uuid": "new"}, False),
+    ("a lost connection", {"connected": names(0)}, False),
+    ("the maintenance mode has begun", {"config": REFILLING}, False),
 )
 def test_a_database_is_new_only_if_it_appears_on_an_undisturbed_node(changes, is_new):
     databases, before = NewDatabases(), observation(member(0, 1))
@@ -38,12 +34,9 @@ def test_a_node_that_returns_brings_no_new_database():
     )
 
 
-@pytest.mark.parametrize(
-    ("config", "is_new"),
-    [
-        pytest.param(Config(SAME), False, id="that member could have brought it"),
-        pytest.param(REFILLING, True, id="it is compared after the maintenance mode"),
-    ],
+@cases(
+    ("that member could have brought it", Config(SAME), False),
+    ("it is compared after the maintenance mode", REFILLING, True),
 )
 def test_a_member_is_outside_the_statefulset(config, is_new):
     databases, before = NewDatabases(), observation(member(0, 9, config=config))

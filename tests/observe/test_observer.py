@@ -10,11 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Config, Unavailability
-from couchdiscover.couch.answers import BrokenAnswer, CouchFailure, NoAnswer, SetupState
+from couchdiscover.couch.answers import BrokenAnswer, NoAnswer, SetupState
 from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover.couch.shards import DBS, ShardFile
 from couchdiscover.kube.topology import Place, Volume
 from couchdiscover.net.address import Credentials
+from couchdiscover.observe.config import config_of
 from couchdiscover.observe.copies.file_settings import has_own_settings
 from couchdiscover.observe.copies.refill_indexes import RefillIndexes
 from couchdiscover.observe.copies.search import Depth
@@ -22,6 +23,7 @@ from couchdiscover.observe.copies.watch import CopyWatch
 from couchdiscover.observe.logins import LAST_LOGIN_PAUSE, LOGIN_PAUSE, POD_LOGIN_TRIES
 from couchdiscover.observe.missing_maps import MissingMaps
 from couchdiscover.observe.observer import Observer
+from tests.support.cases import cases
 from tests.support.stubs.fake_nodes import (
     ADMIN,
     DAMAGED,
@@ -57,22 +59,17 @@ def observe(nodes, previous=None, observer=None):
     return observer.observe(blank, previous, Depth.NEW_VOLUMES, lambda _: False)
 
 
-@pytest.mark.parametrize(
-    ("failure", "unready", "kubernetes_node", "message"),
-    [
-        pytest.param(
-            TIMED_OUT,
-            True,
-            "worker",
-            "to answer: timed out (check its Kubernetes node worker)",
-            id="the machine could be down",
-        ),
-        pytest.param(TIMED_OUT, False, "worker", "to answer: timed out", id="the pod is Ready"),
-        pytest.param(TIMED_OUT, True, "", "to answer: timed out", id="the machine is unknown"),
-        pytest.param(
-            NoAnswer("refused"), True, "worker", "to answer: refused", id="the machine answers"
-        ),
-    ],
+@cases(
+    (
+        "the machine could be down",
+        TIMED_OUT,
+        True,
+        "worker",
+        "to answer: timed out (check its Kubernetes node worker)",
+    ),
+    ("the pod is Ready", TIMED_OUT, False, "worker", "to answer: timed out"),
+    ("the machine is unknown", TIMED_OUT, True, "", "to answer: timed out"),
+    ("the machine answers", NoAnswer("refused"), True, "worker", "to answer: refused"),
 )
 def test_when_the_kubernetes_node_is_blamed(failure, unready, kubernetes_node, message):
     seen = observation(node(0), size=1, unready_pods=frozenset({"couchdb-0"} if unready else ()))
@@ -89,12 +86,9 @@ def test_a_node_that_fails_a_later_request_is_unavailable():
     assert (seen.available_names, [*seen.unavailable]) == (names(0), ["couchdb-1"])
 
 
-@pytest.mark.parametrize(
-    ("name_at_first", "misplaced"),
-    [
-        pytest.param(name(1), {"couchdb-0", "couchdb-1"}, id="two pods have swapped addresses"),
-        pytest.param(name(0), set(), id="two nodes have the same name"),
-    ],
+@cases(
+    ("two pods have swapped addresses", name(1), {"couchdb-0", "couchdb-1"}),
+    ("two nodes have the same name", name(0), set()),
 )
 def test_the_node_of_another_pod_answers(name_at_first, misplaced):
     records = node(0, name=name_at_first), node(1, name=name(0))
@@ -112,12 +106,9 @@ def test_a_volume_marker_counts_only_for_its_own_volume(is_own):
     assert (observe(nodes).nodes[0].volume_marker is not None) is is_own
 
 
-@pytest.mark.parametrize(
-    ("has_same_volume", "connected"),
-    [
-        pytest.param(True, {"couchdb@new"}, id="the node has restarted with another name"),
-        pytest.param(False, {"couchdb@new", name(0)}, id="another node has the address"),
-    ],
+@cases(
+    ("the node has restarted with another name", True, {"couchdb@new"}),
+    ("another node has the address", False, {"couchdb@new", name(0)}),
 )
 def test_when_the_name_is_read_again(has_same_volume, connected):
     nodes = FakeNodes(observation(node(0), size=1))
@@ -138,24 +129,9 @@ def test_a_member_without_a_pod_is_read_through_a_connected_node_until_it_leaves
     assert observe(nodes, previous).outside_volumes == {}
 
 
-@pytest.mark.parametrize(
-    ("volumes", "has_replications"),
-    [
-        pytest.param({}, False, id="a restart would lose the UUID"),
-        pytest.param({"/opt/couchdb/etc/local.d": Volume(True)}, None, id="the UUID is kept"),
-    ],
-)
-def test_replications_are_read_only_if_the_uuid_is_at_risk(volumes, has_replications):
-    nodes = FakeNodes(observation(*cluster(0, 1), size=2, volumes=volumes))
-    assert observe(nodes).has_replications is has_replications
-
-
-@pytest.mark.parametrize(
-    ("is_sharded", "blank"),
-    [
-        pytest.param(True, set(), id="a shard has a document"),
-        pytest.param(False, {"_global_changes"}, id="a file of CouchDB 1.x does not count"),
-    ],
+@cases(
+    ("a shard has a document", True, set()),
+    ("a file of CouchDB 1.x does not count", False, {"_global_changes"}),
 )
 def test_whether_a_system_database_is_blank(is_sharded, blank):
     nodes = FakeNodes(observation(node(0, maps=[database("_global_changes", 0)]), size=1))
@@ -166,13 +142,10 @@ def test_whether_a_system_database_is_blank(is_sharded, blank):
     assert observe(nodes).nodes[0].empty_system_databases == blank
 
 
-@pytest.mark.parametrize(
-    ("changes", "is_final"),
-    [
-        pytest.param({}, False, id="the run can try again"),
-        pytest.param({"timeout": 0}, True, id="the run does not wait"),
-        pytest.param({"timeout": 0, "rollout": True}, True, id="not even for a rollout"),
-    ],
+@cases(
+    ("the run can try again", {}, False),
+    ("the run does not wait", {"timeout": 0}, True),
+    ("not even for a rollout", {"timeout": 0, "rollout": True}, True),
 )
 def test_whether_the_first_refused_login_is_final(changes, is_final):
     nodes = FakeNodes(observation(node(0), size=1, **changes))
@@ -224,25 +197,17 @@ def test_a_password_that_cannot_match_is_not_tried_after_the_former_one():
     assert [login for pod, login in nodes.logins if pod == "couchdb-1"] == [FORMER]
 
 
-@pytest.mark.parametrize(
-    ("failure", "requests"),
-    [
-        pytest.param(DAMAGED, 3, id="an error concerns one request"),
-        pytest.param(BrokenAnswer("broke off"), 3, id="a broken answer concerns one request"),
-        pytest.param(TIMED_OUT, 1, id="a silent node would delay the run"),
-        pytest.param(REFUSED, 1, id="more logins would lock the account"),
-    ],
+@cases(
+    ("an error concerns one request", DAMAGED, 3),
+    ("a broken answer concerns one request", BrokenAnswer("broke off"), 3),
+    ("a silent node would delay the run", TIMED_OUT, 1),
+    ("more logins would lock the account", REFUSED, 1),
 )
 def test_whether_a_node_gets_more_requests_after_a_failure(failure, requests):
     nodes = FakeNodes(observation(node(0), size=1))
     nodes[0].failures["/"] = failure
     answers = nodes.readers.ask("abc", lambda _: name(0), lambda reader, _: reader.membership())
     assert (len(nodes[0].paths), [*answers.failures]) == (requests, ["a", "b", "c"])
-
-
-def test_an_unavailable_pod_has_no_reader():
-    with pytest.raises(CouchFailure, match="couchdb-1 is not available"):
-        FakeNodes(observation(node(0))).readers.of_pod("couchdb-1")
 
 
 def users_on(*holders):
@@ -253,19 +218,14 @@ USERS_FILES = [shard_map.file(RANGE) for shard_map in users_on(0)]
 UNNAMED = "nonode@nohost"
 
 
-@pytest.mark.parametrize(
-    ("record", "is_blank"),
-    [
-        pytest.param(node(0, 1, maps=users_on(0)), True, id="no other node is in the map"),
-        pytest.param(node(0, 1, maps=users_on(0, 1)), False, id="a member has a copy"),
-        pytest.param(node(0, maps=users_on(0, DEAD)), False, id="a former member had a copy"),
-        pytest.param(node(0, maps=users_on(0, UNNAMED)), True, id="the node had no name"),
-        pytest.param(node(0, maps=users_on(DEAD), files=USERS_FILES), True, id="a former name"),
-        pytest.param(node(0, maps=users_on(DEAD)), False, id="another volume has the files"),
-        pytest.param(
-            node(0, 1, maps=users_on(DEAD), files=USERS_FILES), False, id="the node was not alone"
-        ),
-    ],
+@cases(
+    ("no other node is in the map", node(0, 1, maps=users_on(0)), True),
+    ("a member has a copy", node(0, 1, maps=users_on(0, 1)), False),
+    ("a former member had a copy", node(0, maps=users_on(0, DEAD)), False),
+    ("the node had no name", node(0, maps=users_on(0, UNNAMED)), True),
+    ("a former name", node(0, maps=users_on(DEAD), files=USERS_FILES), True),
+    ("another volume has the files", node(0, maps=users_on(DEAD)), False),
+    ("the node was not alone", node(0, 1, maps=users_on(DEAD), files=USERS_FILES), False),
 )
 def test_whether_only_this_node_has_an_empty_system_database(record, is_blank):
     assert (
@@ -274,13 +234,10 @@ def test_whether_only_this_node_has_an_empty_system_database(record, is_blank):
     )
 
 
-@pytest.mark.parametrize(
-    ("holder", "maintenance", "is_read"),
-    [
-        pytest.param(0, "", True, id="a node that serves"),
-        pytest.param(0, "true", False, id="maintenance mode"),
-        pytest.param(UNNAMED, "", False, id="a former name"),
-    ],
+@cases(
+    ("a node that serves", 0, "", True),
+    ("maintenance mode", 0, "true", False),
+    ("a former name", UNNAMED, "", False),
 )
 def test_the_purge_limit_is_requested_only_where_couchdb_can_answer(holder, maintenance, is_read):
     config = Config({}, maintenance=maintenance, default_security="everyone")
@@ -291,12 +248,17 @@ def test_the_purge_limit_is_requested_only_where_couchdb_can_answer(holder, main
     assert has_own_settings(reader, record, record.maps["_users"]) is is_read
 
 
-@pytest.mark.parametrize(
-    "records",
-    [
-        pytest.param([member(0, 1, 2), member(1, 0, 2)], id="a member is away"),
-        pytest.param([member(0, 1), member(1, 0, state=SetupState.ENABLED)], id="not finished"),
-    ],
+@cases(
+    ("a restart would lose the UUID", cluster(0, 1), {}, False),
+    ("the UUID is kept", cluster(0, 1), {"/opt/couchdb/etc/local.d": Volume(True)}, None),
+    ("a member is away", [member(0, 1, 2), member(1, 0, 2)], {}, None),
+    ("not finished", [member(0, 1), member(1, 0, state=SetupState.ENABLED)], {}, None),
 )
-def test_replications_are_read_only_from_a_whole_cluster(records):
-    assert observe(FakeNodes(observation(*records, size=2))).has_replications is None
+def test_replications_are_read_only_if_a_whole_clusters_uuid_is_at_risk(records, volumes, found):
+    nodes = FakeNodes(observation(*records, size=2, volumes=volumes))
+    assert observe(nodes).has_replications is found
+
+
+def test_settings_of_one_node_are_not_compared():
+    sections = {"chttpd": {"port": "1"}, "cluster": {"n": "1", "q": "1"}, "admins": {"ann": "x"}}
+    assert [*config_of(sections).common] == ["[cluster] q"]

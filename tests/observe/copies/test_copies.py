@@ -52,14 +52,6 @@ def test_a_restarted_pod_becomes_ready_when_it_has_caught_up(sandbox):
     assert (ended.json["verified"], ended.json["not_checked"]) == (["1 node", "6 shard copies"], [])
 
 
-@pytest.mark.in_ci
-@pytest.mark.parametrize("pod", [None, "couchdb-2"])
-def test_a_node_that_does_not_catch_up_is_no_success(make_sandbox, pod):
-    ended = run(behind(make_sandbox), "--timeout=4s", pod=pod).expect(4)
-    assert ended.json["verified"] == []
-    assert "couchdb-2 to have complete shard copies" in ended.last_line
-
-
 def test_a_lost_push_is_started_again(make_sandbox):
     sandbox, syncs = behind(make_sandbox), list[str]()
 
@@ -73,12 +65,6 @@ def test_a_lost_push_is_started_again(make_sandbox):
     assert run(sandbox, pod="couchdb-2").code == 0
     assert syncs == ["/orders/_sync_shards"] * 2
     assert has_equal_copies(sandbox, "orders")
-
-
-def test_a_node_that_cannot_connect_names_the_cause(make_sandbox):
-    sandbox = behind(make_sandbox)
-    separate(sandbox, "couchdb-2")
-    run(sandbox, "--timeout=20s", pod="couchdb-2").expect(4, "to connect to couchdb-0")
 
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["down", "refuses the credentials"])
@@ -95,11 +81,18 @@ def test_unavailable_peers_do_not_block_a_pod(make_sandbox, refuses):
     assert ("could lack documents" in str(ended.json["warnings"])) is refuses
 
 
-def test_a_pod_with_a_hook_becomes_ready_with_a_warning(make_sandbox):
-    ended = run(behind(make_sandbox), "--no-wait-for-copies", pod="couchdb-2").expect(0)
+@pytest.mark.in_ci
+def test_a_pod_that_does_not_catch_up_becomes_ready_only_if_it_must_not_wait(make_sandbox):
+    sandbox = behind(make_sandbox)
+    ended = run(sandbox, "--timeout=4s", pod="couchdb-2").expect(4)
+    assert ended.json["verified"] == []
+    assert "couchdb-2 to have complete shard copies" in ended.last_line
+    ended = run(sandbox, "--no-wait-for-copies", pod="couchdb-2").expect(0)
     assert "sync_shards" in ended.step_kinds
     assert "not verified as complete: couchdb-2 (2 shard copies)" in ended.json["warnings"][0]
     assert ended.last_line.endswith("Verified: 4 shard copies. 1 warning.")
+    separate(sandbox, "couchdb-2")
+    run(sandbox, "--timeout=20s", pod="couchdb-2").expect(4, "to connect to couchdb-0")
 
 
 def test_a_refill_that_advances_does_not_time_out(sandbox):
@@ -201,9 +194,7 @@ def test_lost_documents_fail_until_the_loss_is_accepted(sandbox):
     sandbox.network.skip(60)
     put(sandbox, "couchdb-0", "/later")
     sandbox.network.skip(60)
-    assert run(sandbox, "check").problems == {
-        "copies_too_few": "warning",
-    }
+    assert run(sandbox, "check").problems == {"copies_too_few": "warning"}
     sandbox.lose_volume("couchdb-2")
     sandbox.network.skip(60)
     assert send_request(sandbox, "couchdb-0", f"/{database}/d1").status_code == 404

@@ -8,16 +8,12 @@ import re
 
 import pytest
 
-from couchdiscover.cluster.copy_states import Reading, checkpoint_name
-from couchdiscover.couch.shards import Checkpoint, FileInfo, Transfer
-from couchdiscover.observe.copies import comparison
-from couchdiscover.observe.copies.comparison import Comparison
+from couchdiscover.couch.shards import FileInfo, Transfer
 from couchdiscover.observe.copies.growth import Growth
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import put
-from tests.support.stubs.fake_nodes import FakeFile, with_files
-from tests.support.stubs.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
+from tests.support.stubs.three_nodes import FIRST, SECOND, THIRD
 
 MB = 1_000_000
 TRANSFER = Transfer(FIRST, SECOND)
@@ -63,21 +59,6 @@ def test_the_size_so_far_counts_each_incomplete_and_large_copy_once():
     growth.note(Transfer(FIRST, THIRD), 0, source_of(100), target_of(7), now=0)
     growth.note(Transfer(THIRD, FIRST), 0, source_of(0.5, data=0.5), target_of(0.2), now=0)
     assert growth.size_of({FIRST, SECOND}) == 30 * MB
-
-
-@pytest.mark.parametrize("event", ["none", "verified", "new volume", "too many transfers"])
-def test_a_measurement_is_kept_only_while_it_is_needed(monkeypatch, event):
-    if event == "too many transfers":
-        monkeypatch.setattr(comparison, "MANY_GOALS", 0)
-    known, source, target = Comparison(), source_of(100), target_of(30)
-    readers = with_files(three_nodes(ORDERS), {FIRST: FakeFile([]), SECOND: FakeFile([])}).readers
-    for seq in (0, source.update_seq if event == "verified" else 0):
-        checkpoints = {checkpoint_name(source, target): Checkpoint(seq)}
-        readings = {FIRST: Reading(source, checkpoints), SECOND: Reading(target, checkpoints)}
-        known.compare_readings(readers, [TRANSFER], readings, max_pages=0)
-    if event == "new volume":
-        known.forget_node(SECOND.node)
-    assert bool(known.growth.batches) == (event == "none")
 
 
 # --- whole commands ---

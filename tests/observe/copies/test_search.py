@@ -55,17 +55,14 @@ def bring_writes_when_told(sandbox, seconds_a_read=0.0):
 
 
 @pytest.mark.parametrize("pod", [POD, None])
-def test_each_run_reads_another_sample(sandbox, pod):
+def test_each_run_reads_another_sample_in_which_two_copies_come_first(sandbox, pod):
     runs = [run(sandbox, pod=pod) for _ in range(4)]
     assert all("outside the sample" in ended.last_line for ended in runs)
     assert max(len(databases_read(ended)) for ended in runs) <= SAMPLE
     assert len({tuple(databases_read(ended)) for ended in runs}) > 1
     assert run(sandbox, "--all-copies", pod=pod).json["not_checked"] == []
-
-
-def test_two_copies_come_first(sandbox):
     put(sandbox, "couchdb-0", "/pair?n=2&q=3")
-    first, *others = databases_read(run(sandbox, pod=POD))
+    first, *others = databases_read(run(sandbox, pod=pod))
     assert first == "pair"
     assert len(others) >= SAMPLE - 2
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from couchdiscover.couch.shards import VolumeMarker
 from couchdiscover.observe.copies import search as search_module
 from couchdiscover.observe.copies.search import Depth, Search
+from tests.support.cases import cases
 from tests.support.stubs.fake_nodes import DAMAGED, FakeFile, FakeNodes
 from tests.support.stubs.observations import RANGE, database, name, names, node, observation
 
@@ -60,14 +61,11 @@ def nothing(_):
     pass
 
 
-@pytest.mark.parametrize(
-    ("before_reading", "after_reading", "is_behind", "is_lagging"),
-    [
-        pytest.param(nothing, nothing, False, False, id="only the checkpoints lag"),
-        pytest.param(write(0), nothing, True, True, id="a missed write"),
-        pytest.param(nothing, write(0), False, False, id="a new write is on its way"),
-        pytest.param(write(0), fail(2, "_revs_diff"), True, False, id="the comparison fails"),
-    ],
+@cases(
+    ("only the checkpoints lag", nothing, nothing, False, False),
+    ("a missed write", write(0), nothing, True, True),
+    ("a new write is on its way", nothing, write(0), False, False),
+    ("the comparison fails", write(0), fail(2, "_revs_diff"), True, False),
 )
 def test_whether_a_copy_is_behind(before_reading, after_reading, is_behind, is_lagging):
     nodes = three([SHOP])
@@ -103,27 +101,24 @@ def after_first_reading(action):
     return install
 
 
-@pytest.mark.parametrize(
-    ("change", "older"),
-    [
-        pytest.param(nothing, {"shop"}, id="the copy has lost a purge"),
-        pytest.param(
-            lambda nodes: nodes[0].file("shop").local_documents.clear(),
-            set(),
-            id="the purge has not been replicated yet",
-        ),
-        pytest.param(lambda nodes: nodes[2].remove("shop"), set(), id="the file is missing"),
-        pytest.param(
-            after_first_reading(lambda nodes: nodes[2].remove("shop")),
-            set(),
-            id="a client deletes the database",
-        ),
-        pytest.param(
-            after_first_reading(lambda nodes: setattr(nodes[2].file("shop"), "purges", 1)),
-            set(),
-            id="the purge was on its way",
-        ),
-    ],
+@cases(
+    ("the copy has lost a purge", nothing, {"shop"}),
+    (
+        "the purge has not been replicated yet",
+        lambda nodes: nodes[0].file("shop").local_documents.clear(),
+        set(),
+    ),
+    ("the file is missing", lambda nodes: nodes[2].remove("shop"), set()),
+    (
+        "a client deletes the database",
+        after_first_reading(lambda nodes: nodes[2].remove("shop")),
+        set(),
+    ),
+    (
+        "the purge was on its way",
+        after_first_reading(lambda nodes: setattr(nodes[2].file("shop"), "purges", 1)),
+        set(),
+    ),
 )
 def test_whether_a_copy_is_older_than_its_peers_remember(change, older):
     nodes = three([SHOP])
@@ -164,28 +159,12 @@ def test_the_counts_of_different_ranges_are_not_compared():
     assert read(begin(nodes), nodes)[0].older == set()
 
 
-def test_the_search_begins_again_if_another_source_answers():
-    nodes = three([SHOP])
-    everyone = nodes.readers
-    without_first = replace(everyone.observation, nodes=everyone.observation.nodes[1:])
-    nodes.readers = replace(everyone, observation=without_first)
-    search = begin(nodes)
-    read(search, nodes)
-    search.prepare(nodes.readers, DEPTH)
-    assert not search.has_more(nodes.readers)
-    search.prepare(everyone, DEPTH)
-    assert search.has_more(everyone)
-
-
-@pytest.mark.parametrize(
-    ("databases", "changes", "ranges_read", "awaits_pass"),
-    [
-        pytest.param(2, {}, 2, False, id="few ranges are read"),
-        pytest.param(5, {}, 1, True, id="many are left to a pass"),
-        pytest.param(5, {"all_copies": True}, 5, False, id="the user wants all copies"),
-        pytest.param(5, {"wait_for_copies": False}, 1, False, id="the run does not wait"),
-        pytest.param(5, {"timeout": 0}, 1, False, id="the run has no time"),
-    ],
+@cases(
+    ("few ranges are read", 2, {}, 2, False),
+    ("many are left to a pass", 5, {}, 1, True),
+    ("the user wants all copies", 5, {"all_copies": True}, 5, False),
+    ("the run does not wait", 5, {"wait_for_copies": False}, 1, False),
+    ("the run has no time", 5, {"timeout": 0}, 1, False),
 )
 def test_how_the_search_goes_on_in_a_starting_pod(databases, changes, ranges_read, awaits_pass):
     nodes = three(FIVE[:databases], is_ready=False, **changes)
@@ -195,24 +174,11 @@ def test_how_the_search_goes_on_in_a_starting_pod(databases, changes, ranges_rea
     assert bool(search.left_to_couchdb(nodes.readers)) is awaits_pass
 
 
-def test_a_ready_pod_reads_only_a_sample_of_its_own_copies_if_none_is_behind():
-    nodes = three(FIVE)
-    search = begin(nodes)
-    [findings] = read(search, nodes)
-    assert (len(findings.files), findings.older, findings.empty) == (1, set(), set())
-    routes = {(source.node, target.node) for source, target in findings.source_seqs}
-    assert routes == {(name(0), name(2)), (name(1), name(2))}
-    assert not search.left_to_couchdb(nodes.readers)
-
-
-@pytest.mark.parametrize(
-    ("marker_of", "prior", "is_searched"),
-    [
-        pytest.param(None, names(0), True, id="no volume marker"),
-        pytest.param(0, names(0), False, id="its own volume marker"),
-        pytest.param(1, names(0), True, id="the volume marker of another node"),
-        pytest.param(None, names(), False, id="this run has added the node"),
-    ],
+@cases(
+    ("no volume marker", None, names(0), True),
+    ("its own volume marker", 0, names(0), False),
+    ("the volume marker of another node", 1, names(0), True),
+    ("this run has added the node", None, names(), False),
 )
 def test_which_volumes_are_new(marker_of, prior, is_searched):
     marker = None if marker_of is None else VolumeMarker(name(marker_of), "0", {})

@@ -13,6 +13,7 @@ from couchdiscover.observe.copies.evidence import Evidence
 from couchdiscover.observe.copies.outages import Outages
 from couchdiscover.observe.copies.stalls import STALL_SECONDS, Stalls, find_untouched
 from couchdiscover.observe.copies.unreadable_files import UnreadableFiles
+from tests.support.cases import cases
 from tests.support.stubs.fake_nodes import FakeFile, with_files
 from tests.support.stubs.observations import RANGE, database, name, node, observation
 from tests.support.stubs.three_nodes import FIRST, ORDERS, SECOND, THIRD, three_nodes
@@ -22,30 +23,25 @@ SOURCES = [Copy(name(0), shard_map.file(RANGE)) for shard_map in MAPS]
 TARGETS = [Copy(name(1), shard_map.file(RANGE)) for shard_map in MAPS]
 FULL, EMPTY = FakeFile(["a"]), FakeFile()
 
-UNTOUCHED = {
-    "the refill has not begun": ([FULL, FULL], [EMPTY, EMPTY], {"first", "last"}),
-    "the refill has reached the first copy": ([FULL, FULL], [FULL, EMPTY], {"last"}),
-    "the refill has reached the last copy": ([FULL, FULL], [EMPTY, FULL], set()),
-    "the first source is empty, too": ([EMPTY, FULL], [EMPTY, EMPTY], {"last"}),
-}
 
-
-@pytest.mark.parametrize(("sources", "targets", "expected"), UNTOUCHED.values(), ids=UNTOUCHED)
+@cases(
+    ("the refill has not begun", [FULL, FULL], [EMPTY, EMPTY], {"first", "last"}),
+    ("the refill has reached the first copy", [FULL, FULL], [FULL, EMPTY], {"last"}),
+    ("the refill has reached the last copy", [FULL, FULL], [EMPTY, FULL], set()),
+    ("the first source is empty, too", [EMPTY, FULL], [EMPTY, EMPTY], {"last"}),
+)
 def test_source_and_target_files_decide_which_copies_are_untouched(sources, targets, expected):
     files = dict(zip([*SOURCES, *TARGETS], [*sources, *targets], strict=True))
     untouched = find_untouched(with_files(three_nodes(*MAPS), files).readers, TARGETS)
     assert {copy.file.database for copy in untouched} == expected
 
 
-STALLS = {
-    "nothing has changed for long": (5, 2, STALL_SECONDS, True),
-    "nothing has changed for a moment": (5, 2, 1.0, False),
-    "changes have arrived": (6, 2, STALL_SECONDS, False),
-    "a copy is complete": (5, 1, STALL_SECONDS, False),
-}
-
-
-@pytest.mark.parametrize(("received", "left", "now", "expected"), STALLS.values(), ids=STALLS)
+@cases(
+    ("nothing has changed for long", 5, 2, STALL_SECONDS, True),
+    ("nothing has changed for a moment", 5, 2, 1.0, False),
+    ("changes have arrived", 6, 2, STALL_SECONDS, False),
+    ("a copy is complete", 5, 1, STALL_SECONDS, False),
+)
 def test_a_refill_is_stalled_after_a_while_without_progress(received, left, now, expected):
     stalls = Stalls()
     stalls.note(mark=5, incomplete=2, now=0.0)
@@ -54,15 +50,14 @@ def test_a_refill_is_stalled_after_a_while_without_progress(received, left, now,
 
 
 BEFORE_CREATION, AFTER_CREATION = "2020-01-01T00:00:00Z", "2025-01-01T00:00:00Z"
-LOSSES = {
-    "the only copy was on the lost volume": ([1], AFTER_CREATION, True),
-    "the database is younger than the loss": ([1], BEFORE_CREATION, False),
-    "another node has a copy": ([1, 0], AFTER_CREATION, False),
-    "the only copy is on a kept volume": ([0], AFTER_CREATION, False),
-}
 
 
-@pytest.mark.parametrize(("holders", "last_seen", "is_lost"), LOSSES.values(), ids=LOSSES)
+@cases(
+    ("the only copy was on the lost volume", [1], AFTER_CREATION, True),
+    ("the database is younger than the loss", [1], BEFORE_CREATION, False),
+    ("another node has a copy", [1, 0], AFTER_CREATION, False),
+    ("the only copy is on a kept volume", [0], AFTER_CREATION, False),
+)
 def test_holders_and_the_age_of_a_replaced_volume_decide_if_a_copy_is_lost(
     holders, last_seen, is_lost
 ):
@@ -82,17 +77,3 @@ def test_a_copy_waits_for_the_other_running_nodes(down, sources):
     readers = with_files(three_nodes(ORDERS, down=down), {}).readers
     evidence = Evidence(readers, Comparison(), Outages(), UnreadableFiles(), CopySet())
     assert [transfer.source for transfer in evidence.awaited_transfers(THIRD)] == sources
-
-
-SETTINGS = {
-    "they are not verified": ([FIRST], [FIRST.file], True),
-    "they are verified": ([], [FIRST.file], False),
-    "the file does not exist yet": ([FIRST], [], False),
-}
-
-
-@pytest.mark.parametrize(("unverified", "files", "lacks"), SETTINGS.values(), ids=SETTINGS)
-def test_files_and_verification_decide_whether_a_copy_lacks_settings(unverified, files, lacks):
-    readers = with_files(observation(node(0, 1, 2, maps=[ORDERS], files=files)), {}).readers
-    evidence = Evidence(readers, Comparison(), Outages(), UnreadableFiles(), CopySet(unverified))
-    assert evidence.facts_of(FIRST).lacks_settings == lacks

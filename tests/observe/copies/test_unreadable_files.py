@@ -9,6 +9,7 @@ from couchdiscover.couch.answers import BrokenAnswer, NoAnswer
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.observe.copies.outages import GRACE_SECONDS
 from couchdiscover.observe.copies.unreadable_files import BROKE_OFF, UnreadableFiles
+from tests.support.cases import cases
 from tests.support.stubs.fake_nodes import DAMAGED, REFUSED, FakeNodes
 from tests.support.stubs.observations import RANGE, database, name, node, observation
 
@@ -22,17 +23,12 @@ def nodes():
     return FakeNodes(observation(node(0, 1, maps=[SHOP]), node(1, 0, maps=[SHOP]), size=2))
 
 
-@pytest.mark.parametrize(
-    ("failure", "seconds", "reason"),
-    [
-        pytest.param(DAMAGED, GRACE_SECONDS - 1, None, id="an error could pass"),
-        pytest.param(DAMAGED, GRACE_SECONDS, REASON, id="the error lasts"),
-        pytest.param(
-            BrokenAnswer("broke off"), GRACE_SECONDS, BROKE_OFF, id="the answers break off"
-        ),
-        pytest.param(NoAnswer("timed out"), GRACE_SECONDS, None, id="silence proves nothing"),
-        pytest.param(REFUSED, GRACE_SECONDS, None, id="a refused login proves nothing"),
-    ],
+@cases(
+    ("an error could pass", DAMAGED, GRACE_SECONDS - 1, None),
+    ("the error lasts", DAMAGED, GRACE_SECONDS, REASON),
+    ("the answers break off", BrokenAnswer("broke off"), GRACE_SECONDS, BROKE_OFF),
+    ("silence proves nothing", NoAnswer("timed out"), GRACE_SECONDS, None),
+    ("a refused login proves nothing", REFUSED, GRACE_SECONDS, None),
 )
 def test_only_a_lasting_error_makes_a_file_unreadable(nodes, failure, seconds, reason):
     nodes[0].failures["shop"] = failure
