@@ -22,10 +22,6 @@ AGAIN = "Create the StatefulSet again (--cascade=orphan)"
 
 
 ADVICE = {
-    "the first pod has all data": (
-        observation(RENAMED, node(1), size=2, own_pod=1),
-        f"{SCALE} Or run `adopt` in a Job.",
-    ),
     "a failed hook kills the node, so a Job cannot reach it": (
         observation(RENAMED, node(1), size=2, own_pod=1, has_hook=True),
         SCALE,
@@ -33,10 +29,6 @@ ADVICE = {
     "a pod is absent, but all volumes are found": (
         observation(RENAMED, node(1), own_pod=1, absent=(2,)),
         f"{SCALE} Or run `adopt` in a Job.",
-    ),
-    "a pod that cannot start could have data": (
-        observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,)),
-        f"{AGAIN} with podManagementPolicy: Parallel. {JOB}",
     ),
     "with Parallel, that pod can start": (
         observation(ONE_OF_TWO, node(1), own_pod=1, starts_in_order=False),

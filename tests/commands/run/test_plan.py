@@ -1,4 +1,4 @@
-"""Which stages ``run`` still has to go through, for each state of the cluster.
+"""Which stages ``run`` still has to go through, for states that its other tests rarely reach.
 
 Each stage is planned as if the earlier ones had succeeded. These tests guard against steps that are
 missing, unnecessary or in the wrong order, and against reporting success too early.
@@ -28,9 +28,7 @@ from tests.support.stubs.observations import (
     observation,
 )
 
-FORMER = "couchdb@127.0.0.1"
-DISABLED, SINGLE = SetupState.DISABLED, SetupState.SINGLE_DISABLED
-OLD = {"admins/admin": "-pbkdf2- a"}
+SINGLE = SetupState.SINGLE_DISABLED
 ORDERS = database("orders", 0, 1)
 ONE, TWO, _ = cluster(0, 1, 2)
 WIPED = [member(0, 1, 2), member(1, 0, 2), node(2)]
@@ -61,28 +59,6 @@ STAGES = {
         ],
     ),
     "a pod does not answer": (observation(node(0), node(1)), ["wait for pod 2"]),
-    "a former name is listed": (
-        observation(node(0, FORMER), size=1),
-        ["remove_old_name on pod 0", "finish_cluster on pod 0"],
-    ),
-    "all have joined": (observation(node(0, 1), node(1, 0), size=2), ["finish_cluster on pod 0"]),
-    "one node has the old identity": (
-        observation(node(0, 1), node(1, 0, fingerprints=OLD), size=2),
-        ["finish_cluster on pod 1"],
-    ),
-    "no session secret": (
-        observation(node(0, 1, fingerprints={SECRET: None}), node(1, 0), size=2),
-        ["set_session_secret on pod 0, finish_cluster on pod 0"],
-    ),
-    "clustering is disabled": (
-        observation(node(0, state=DISABLED), node(1), size=2),
-        [
-            "enable_cluster on pod 0",
-            "add_node on pod 1 from pod 0",
-            "wait for pod 0, pod 1",
-            "finish_cluster on pod 0",
-        ],
-    ),
     "a single node among several counts as enabled": (
         observation(node(0, 1, state=SINGLE), node(1, 0), size=2),
         ["finish_cluster on pod 0"],
@@ -104,16 +80,7 @@ STAGES = {
         observation(node(0, uptime=9.0), size=1, age=1000000.0),
         ["finish_cluster on pod 0, wait for pod 0"],
     ),
-    "former members have had time to connect": (
-        observation(node(0, uptime=60.0), size=1, age=1000000.0),
-        ["finish_cluster on pod 0"],
-    ),
-    "a young node in a new StatefulSet": (
-        observation(node(0, uptime=9.0), size=1),
-        ["finish_cluster on pod 0"],
-    ),
     # an existing one
-    "a complete cluster": (observation(*cluster(0, 1, 2)), []),
     "a new node": (
         observation(*cluster(1, 2), node(0)),
         ["add_node on pod 0 from pod 1", "wait for pod 0, pod 1, pod 2", "wait for pod 0"],
@@ -122,7 +89,6 @@ STAGES = {
         observation(*cluster(0, 1), node(2), join_conflicts={"couchdb-2": "it has others"}),
         ["wait for pod 0, pod 1, pod 2", "wait for pod 2"],
     ),
-    "a Job waits for a silent pod": (observation(*cluster(0, 1)), ["wait for pod 2"]),
     "a wiped node": (observation(*WIPED), ["wait for pod 2", "wait for pod 2"]),
     "a wiped node stays unaware": (
         observation(*WIPED, overdue_members=UNAWARE),
@@ -140,23 +106,10 @@ STAGES = {
         observation(*WIPED, overdue_members=UNAWARE, own_pod=1),
         ["add_node on pod 2 from pod 1", "wait for pod 2"],
     ),
-    "a member is disconnected": (
-        observation(member(0, 1), member(1, 0, connected=names(1)), size=2),
-        ["wait for pod 1"],
-    ),
     # one pod's node
-    "the first pod before the others exist": (observation(node(0), own_pod=0, absent=(1, 2)), []),
     "the first pod while the others are silent": (
         observation(node(0), own_pod=0),
         ["wait for pod 1, pod 2"],
-    ),
-    "the second pod": (
-        observation(node(0), node(1), own_pod=1, absent=(2,)),
-        ["add_node on pod 1 from pod 0", "wait for pod 0, pod 1"],
-    ),
-    "the last pod": (
-        observation(node(0, 1), node(1, 0), node(2), own_pod=2),
-        ["add_node on pod 2 from pod 0", "wait for pod 0, pod 1, pod 2", "finish_cluster on pod 0"],
     ),
     "the last pod while a member is silent": (
         observation(node(0, 1, 2), node(2, 0, 1), own_pod=2),
@@ -168,21 +121,9 @@ STAGES = {
     ),
     "a member while another pod is silent": (observation(*cluster(0, 1), own_pod=1), []),
     # identity
-    "another secret": (
-        observation(ONE, TWO, member(2, 0, 1, fingerprints=OLD | {SECRET: "t"})),
-        ["sync_settings on pod 2 from pod 0"],
-    ),
     "another secret during a rollout": (
         observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), rollout=True),
         ["wait", "sync_settings on pod 2 from pod 0"],
-    ),
-    "no member has a secret": (
-        observation(*cluster(0, 1, fingerprints={SECRET: None}), size=2),
-        ["set_session_secret on pod 0", "sync_settings on pod 1 from pod 0"],
-    ),
-    "another secret with --no-sync-settings": (
-        observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), sync_settings=False),
-        [],
     ),
     "a pod does not wait for the rollout, which waits for it": (
         observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), own_pod=2, rollout=True),
@@ -191,10 +132,6 @@ STAGES = {
     "a pod leaves the secret of another pod": (
         observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: "t"}), own_pod=0),
         [],
-    ),
-    "a pod gives a secret to a pod that has none": (
-        observation(ONE, TWO, member(2, 0, 1, fingerprints={SECRET: None}), own_pod=0),
-        ["sync_settings on pod 2 from pod 0"],
     ),
     # databases
     "an unreadable database": (
