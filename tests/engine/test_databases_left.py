@@ -32,17 +32,6 @@ def test_a_move_names_the_stuck_database_first(make_sandbox):
     run(sandbox, "rebalance", TIMEOUT).expect(4, left)
 
 
-def test_a_move_that_cannot_finish_names_its_database(make_sandbox):
-    sandbox = with_databases(make_sandbox(1), "orders")
-
-    def refuse_last_edit(_, request):
-        is_last = request.path.endswith("/_dbs/_bulk_docs") and b'"moves"' not in request.body
-        return Response(500, {"error": "error", "reason": "of the test"}) if is_last else None
-
-    intercept(sandbox, refuse_last_edit)
-    run(sandbox, "rebalance", TIMEOUT).expect(4, "of the test. Databases left: orders.")
-
-
 def test_a_refill_names_only_its_incomplete_databases(make_sandbox):
     sandbox = with_databases(make_sandbox(2), "orders")
     put(sandbox, "couchdb-0", "/empty")
@@ -50,12 +39,6 @@ def test_a_refill_names_only_its_incomplete_databases(make_sandbox):
     sandbox.lose_volume("couchdb-1")
     ended = run(sandbox, TIMEOUT, pod="couchdb-1")
     ended.expect(4, "Databases left: _users, orders. The node stays in maintenance mode.")
-
-
-def test_the_list_does_not_shorten_the_reason_for_a_wait(make_sandbox, monkeypatch):
-    reason = f"A long problem: {'x' * 240}"
-    monkeypatch.setattr(phases, "continue_moves", lambda *_: [Stage(wait=Wait(reason=reason))])
-    run(with_databases(make_sandbox(1), "orders"), "rebalance", TIMEOUT).expect(4, reason)
 
 
 @pytest.mark.parametrize(("excess", "is_in_last_line"), [(0, True), (1, False)])

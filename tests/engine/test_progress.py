@@ -153,7 +153,8 @@ def test_a_drain_whose_last_edit_keeps_failing_ends(make_sandbox):
 
     intercept(sandbox, refuse_last_edit)
     for restarts in (1, 0):
-        ended = run(sandbox, "drain", "--pod=couchdb-2", "--timeout=30s").expect(4, "of the test")
+        ended = run(sandbox, "drain", "--pod=couchdb-2", "--timeout=30s")
+        ended.expect(4, "of the test. Databases left: ", "orders")
         assert sum(request.path.endswith("/_restart") for request in ended.requests) == restarts
     sandbox.intercept = None
     run(sandbox, "drain", "--pod=couchdb-2").expect(0, step_kinds=["finish_move"])

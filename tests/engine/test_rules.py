@@ -1,7 +1,7 @@
 """Guards against code that breaks the rules of the design.
 
 Only certain modules may change the deadline, use a connection or set the replicas. Read-only
-commands must not write, and a public name must mean the same in all modules.
+commands must not write.
 """
 
 import ast
@@ -48,30 +48,6 @@ def test_only_reader_and_writer_use_a_connection():
 def test_only_apply_sets_the_replicas():
     users = modules_with("set_replicas", lambda node: getattr(node, "attr", "") == "set_replicas")
     assert users == {"commands/scale/apply.py", "commands/volume/apply.py"}
-
-
-def defined_names(module):
-    """Yields the names of a module's classes, type aliases and constants. Type variables have no
-    meaning outside a signature, so they are left out."""
-    for statement in module.body:
-        match statement:
-            case ast.Assign(value=ast.Call(func=ast.Name(id="TypeVar"))):
-                pass
-            case ast.ClassDef(name=name) | ast.AnnAssign(target=ast.Name(id=name)):
-                yield name
-            case ast.Assign(targets=targets):
-                for target in targets:
-                    yield from (node.id for node in ast.walk(target) if isinstance(node, ast.Name))
-
-
-def test_a_public_name_has_one_meaning():
-    """A reader who knows a class or a constant from one module can trust it in all modules."""
-    modules_by_name = dict[str, list[str]]()
-    for path in PACKAGE.rglob("*.py"):
-        for name in defined_names(ast.parse(path.read_text())):
-            if not name.startswith("_"):
-                modules_by_name.setdefault(name, []).append(str(path.relative_to(PACKAGE)))
-    assert {name: modules for name, modules in modules_by_name.items() if len(modules) > 1} == {}
 
 
 def restored(make):

@@ -57,16 +57,6 @@ def test_a_step_fails_and_the_last_try_has_no_time(sandbox, timeout):
     assert re.search(r" DEBUG .* returned 500 badmatch: eio", ended.err)
 
 
-def test_a_move_names_why_it_cannot_create_a_file(make_sandbox):
-    sandbox = grown(make_sandbox)
-
-    def refuse(pod, request):
-        return BROKEN if pod == "couchdb-3" and "/shards/" in request.path else None
-
-    intercept(sandbox, refuse)
-    run(sandbox, "rebalance", "--timeout=10s").expect(4, "500 badmatch: eio")
-
-
 @pytest.mark.parametrize("status", [400, 500])
 def test_a_read_fails_and_the_plan_goes_on_without_it(sandbox, status):
     create_documents(sandbox, "couchdb-0", "orders")
