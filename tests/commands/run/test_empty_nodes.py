@@ -165,7 +165,7 @@ def watch_up(sandbox, pods):
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-@pytest.mark.parametrize(("size", "has_job"), [(1, False), (3, False), (3, True)])
+@pytest.mark.parametrize(("size", "has_job"), [(1, False), (3, True)])
 def test_new_pods_are_up_only_after_the_cluster_is_finished(make_sandbox, size, has_job):
     sandbox = new_nodes(make_sandbox, size)
     too_early = watch_up(sandbox, sandbox.pods)

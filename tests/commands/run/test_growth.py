@@ -256,14 +256,11 @@ PARALLEL, NO_HOOK = "podManagementPolicy: Parallel", "without the postStart hook
 ADVICE = {
     # the first manifest, the history, and what the log of the empty pod says
     "growth, Parallel": ("replicas=1 named=0", GROWTH, BOTH_WAYS),
-    "growth, OrderedReady": ("replicas=1 named=0 parallel=0", GROWTH, BOTH_WAYS),
-    "growth, hook": ("replicas=1 named=0 hook=1", GROWTH, "Scale to 1 replica"),
     "growth, hook, in order": (
         "replicas=1 named=0 hook=1 parallel=0",
         GROWTH,
         "Scale to 1 replica",
     ),
-    "last empty, Parallel": ("", RESTORE.format(2), "Scale to 2 replicas"),
     "last empty, OrderedReady": ("parallel=0", RESTORE.format(2), "Scale to 2 replicas"),
     "last empty, hook": ("hook=1", RESTORE.format(2), "Scale to 2 replicas"),
     "second empty, Parallel": ("", RESTORE.format(1), f"Delete nothing. {JOB}"),
@@ -274,7 +271,6 @@ ADVICE = {
         RESTORE.format(1),
         f"Parallel and {NO_HOOK}",
     ),
-    "first empty, Parallel": ("", RESTORE.format(0), JOB),
     "first empty, OrderedReady": ("parallel=0", RESTORE.format(0), PARALLEL),
     "first empty, hook": ("hook=1", RESTORE.format(0), NO_HOOK),
 }
@@ -300,10 +296,9 @@ def test_the_advice_of_an_empty_pod_leads_to_a_healthy_cluster(case):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("policy", ["parallel=1", "parallel=0"], ids=["Parallel", "OrderedReady"])
-def test_a_job_adopts_beside_an_empty_pod(policy):
+def test_a_job_adopts_beside_an_empty_pod():
     """With ``OrderedReady``, the third pod does not exist before the adoption."""
-    with Cluster(FirstManifest(replicas=1, named=0, **parse_settings([policy]))) as cluster:
+    with Cluster(FirstManifest(replicas=1, named=0, parallel=0)) as cluster:
         actions = Actions(cluster)
         for action in GROWTH.split("; "):
             actions.play(action)

@@ -97,10 +97,14 @@ ROTATIONS = {
     "cookie": (partial(restart_all, cookie=NEW), ADMIN, PASSWORD),
     "UUID": (change_configured_uuid, UUID, NEW),
 }
+POD_BY_POD = ["password", "deleted administrator", "configured secret"]
+"""In these rotations, the last pod sees other values on its peers than the first."""
 
 
-@pytest.mark.parametrize("pod", ["couchdb-0", "couchdb-2"])
-@pytest.mark.parametrize("name", ROTATIONS)
+@pytest.mark.parametrize(
+    ("name", "pod"),
+    [*((name, "couchdb-0") for name in ROTATIONS), *((name, "couchdb-2") for name in POD_BY_POD)],
+)
 def test_a_restart_between_any_two_steps(make_sandbox, name, pod):
     rotate, key, value = ROTATIONS[name]
     options = {"secret": False} if name == "generated secret" else {}

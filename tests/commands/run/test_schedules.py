@@ -38,7 +38,7 @@ def test_a_fixed_schedule_keeps_the_invariants(seed):
 
 
 @pytest.mark.random
-@pytest.mark.parametrize("draw", range(30))
+@pytest.mark.parametrize("draw", range(2 * len(CASES)))
 def test_a_random_schedule_keeps_the_invariants(draw):
     play(random_for("schedules").randrange(10**6) + draw)
 
