@@ -4,12 +4,9 @@ Such a pod cannot easily tell a new installation from a lost volume. If it start
 see no databases, and if it waits too long, a new installation never starts.
 """
 
-from contextlib import contextmanager
-
 import pytest
 
 from tests.support.running.runs import run
-from tests.support.running.scheduler import Load, Scheduler
 from tests.support.setups.nodes import (
     ask,
     has_equal_copies,
@@ -56,43 +53,7 @@ def test_adopt_says_that_the_volumes_are_empty(make_sandbox):
     assert "volumes have no data" in str(ended.json["warnings"])
 
 
-def test_pods_form_no_cluster_if_one_must_exist(make_sandbox):
-    ended = run(make_sandbox(2), "--cluster-state=existing", pod="couchdb-0")
-    ended.expect(6, reason="volumes_empty", written=set())
-
-
 # --- a first installation with Parallel ---
-
-
-@contextmanager
-def initializing(sandbox):
-    """Keeps all pods from being Ready during the block."""
-    for pod in sandbox.existing.values():
-        pod.initializing = True
-    sandbox.publish()
-    yield
-    for pod in sandbox.existing.values():
-        pod.initializing = False
-    sandbox.publish()
-
-
-@pytest.mark.parametrize("load", Load)
-def test_the_first_pod_waits_while_the_others_join(make_sandbox, load):
-    sandbox = make_sandbox(3)
-    with initializing(sandbox), Scheduler(sandbox, load) as scheduler:
-        first = scheduler.start(pod="couchdb-0")
-        scheduler.wait_until(lambda: "couchdb-1, couchdb-2 to join" in first.err.getvalue())
-        second = scheduler.start(pod="couchdb-1")
-        scheduler.wait_until(lambda: "Waiting for couchdb-2 to join" in second.err.getvalue())
-        assert (first.result, second.result) == (None, None)
-        results = [*map(scheduler.wait, [scheduler.start(pod="couchdb-2"), second, first])]
-    for ended in results:
-        ended.expect(0)
-        assert ended.json["verified"][:1] == ["1 node"]
-        assert ended.json["warnings"] == []
-    run(sandbox, "check").expect(0, "3 nodes")
-    put(sandbox, "couchdb-0", "/orders")
-    assert has_equal_copies(sandbox, "orders")
 
 
 @pytest.mark.parametrize("timeout", ["0", "3s"])

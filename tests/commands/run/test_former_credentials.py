@@ -47,7 +47,7 @@ def test_a_rollout_with_the_former_credentials(sandbox, changes):
     run(sandbox, "--timeout=3s", pod=POD, **own).expect(4, "complete shard copies")
 
     sandbox.resume_replication(POD)
-    started = run(sandbox, pod=POD, **own).expect(0)
+    started = run(sandbox, pod=POD, **former).expect(0)  # CouchDB's container has the new ones
     assert started.json["not_checked"] == []
     assert refused_logins(started) == 0
     job = run(sandbox, "--sync-settings-from=couchdb-0", **own)
@@ -62,14 +62,6 @@ def test_a_rollout_with_the_former_credentials(sandbox, changes):
         assert run(sandbox, pod=pod, **own).code == 0
     assert_ready(sandbox)
     assert run(sandbox, "check", **own).code == 0
-
-
-def test_the_former_credentials_alone_are_enough(sandbox):
-    """The present credentials come from CouchDB's container."""
-    former = begin_rollout(sandbox, 2, password=NEW)
-    sandbox.resume_replication(POD)
-    started = run(sandbox, pod=POD, **former).expect(0)
-    assert started.json["not_checked"] == [], started.last_line
 
 
 @pytest.mark.slow

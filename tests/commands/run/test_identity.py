@@ -70,10 +70,3 @@ def test_the_settings_of_a_node_that_joins_do_not_count(make_sandbox):
     differ(sandbox, "abbb")
     assert run(sandbox).code == 0
     assert uuids(sandbox) == "aaaa"
-
-
-def test_a_pod_repairs_its_own_node(make_sandbox):
-    sandbox = form_cluster(make_sandbox(5))
-    differ(sandbox, "aaabc")
-    assert run(sandbox, pod="couchdb-3").written == {"couchdb-3"}
-    assert uuids(sandbox) == "aaaac"

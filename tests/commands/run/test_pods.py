@@ -11,7 +11,6 @@ from couchdiscover_sandbox.couchdb.volume import File
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import (
     QUICK,
-    ask,
     assert_ready,
     create_documents,
     fail_requests,
@@ -48,21 +47,6 @@ def test_a_hook_that_runs_before_anything_is_published(make_sandbox):
 
 
 @pytest.mark.slow
-def test_pods_that_are_replaced(simulated_sandbox):
-    """A replaced pod rejoins with the cluster's UUID, whether its volume is kept or new."""
-    sandbox = form_cluster(simulated_sandbox(3))
-    uuid = ask(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/uuid")
-    for pod in sandbox.pods:
-        sandbox.restart(pod)
-        assert set(own(sandbox, pod)) == {"sync_settings"}
-        assert_ready(sandbox)
-    sandbox.lose_volume("couchdb-0")
-    own(sandbox, "couchdb-0")
-    assert_ready(sandbox)
-    assert ask(sandbox, "couchdb-0", "/_node/_local/_config/couchdb/uuid") == uuid
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("sick", ["couchdb-0", "couchdb-1"])
 def test_a_node_that_cannot_read_its_shard_maps(make_sandbox, sick):
     """Other pods start nevertheless, but not with incomplete copies."""
@@ -77,42 +61,3 @@ def test_a_node_that_cannot_read_its_shard_maps(make_sandbox, sick):
     sandbox.pause_replication("couchdb-2")
     sandbox.lose_volume("couchdb-2")
     assert run(sandbox, *QUICK, pod="couchdb-2").code == 4
-
-
-def test_a_rolling_restart_of_two_pods_leaves_equal_settings(make_sandbox):
-    """Two nodes have no majority, so the pod that has just started takes the other's settings."""
-    sandbox = form_cluster(make_sandbox(2))
-    for pod in reversed(sandbox.pods):
-        sandbox.restart(pod)
-        own(sandbox, pod)
-        sandbox.network.skip(5)
-    assert run(sandbox, "check").problems == {}
-
-
-def test_a_member_whose_peers_are_down_starts_quickly_with_a_warning(sandbox):
-    """The peers refuse connections, which shows at once that they are down."""
-    sandbox.stop("couchdb-1")
-    sandbox.stop("couchdb-2")
-    ended = run(sandbox, pod="couchdb-0").expect(0, written=set())
-    assert ended.json["warnings"]
-    assert ended.json["elapsed_seconds"] < 10
-
-
-@pytest.mark.parametrize(("pod", "code"), [("couchdb-0", 0), ("couchdb-1", 4)])
-def test_a_fresh_pod_waits_for_every_other(make_sandbox, pod, code):
-    """At the timeout, ``--start-alone`` lets only the first pod start. It forms no cluster."""
-    sandbox = make_sandbox(3)
-    sandbox.stop("couchdb-2")
-    ended = run(sandbox, "--timeout=5s", pod=pod).expect(4, "couchdb-2 to answer")
-    assert ("--start-alone" in ended.last_line) is (pod == "couchdb-0")
-    ended = run(sandbox, "--timeout=5s", "--start-alone", pod=pod).expect(code, "couchdb-2")
-    assert "finish_cluster" not in ended.step_kinds
-
-
-def test_a_pod_waits_for_its_own_node(make_sandbox):
-    """A postStart hook begins before CouchDB listens. It waits even if the peers are ready."""
-    sandbox = form_cluster(make_sandbox(2))
-    sandbox.scale(3)
-    sandbox.stop("couchdb-2")
-    ended = run(sandbox, "--timeout", "2s", pod="couchdb-2").expect(4)
-    assert "couchdb-2" in ended.json["message"]

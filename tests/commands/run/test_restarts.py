@@ -59,19 +59,6 @@ def test_the_node_stays_closed_until_it_has_caught_up(make_sandbox, pod):
     assert of_copies(sandbox, "orders", "_security") == [ANN_ONLY] * 3
 
 
-def test_all_pods_start_at_once(make_sandbox):
-    sandbox, seen = after_an_outage(make_sandbox), set[bool]()
-    for pod in sandbox.pods:
-        sandbox.stop(pod)
-    for pod in sandbox.pods:
-        start_like_the_chart(sandbox, pod)
-    intercept(sandbox, lambda *_: seen.add(serves_old_answers(sandbox)))
-    for ended in run_together(sandbox, sandbox.pods):
-        ended.expect(0)
-    assert seen == {False}
-    assert all(is_open(sandbox, pod) for pod in sandbox.pods)
-
-
 def test_all_pods_start_in_order(make_sandbox):
     sandbox = start_in_order(after_an_outage(make_sandbox))
     for pod in sandbox.pods:

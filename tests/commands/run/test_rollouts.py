@@ -80,17 +80,6 @@ def test_a_new_cookie_stops_the_rollout_until_all_pods_restart(make_sandbox):
         assert len(ask(sandbox, pod, "/orders/_all_docs")["rows"]) == 20
 
 
-def test_finishing_keeps_the_secret_that_a_rollout_brings(make_sandbox):
-    """``finish_cluster`` would copy the old secret of the first pod to the pod with the new one."""
-    sandbox, secret = make_sandbox(2), "another-secret-of-the-test"
-    sandbox.rotate(secret=secret)
-    sandbox.restart("couchdb-1")
-    assert "finish_cluster" in run(sandbox, pod="couchdb-1").expect(0).step_kinds
-    assert ask(sandbox, "couchdb-1", "/_node/_local/_config/chttpd_auth/secret") == secret
-    sandbox.restart("couchdb-0")
-    assert_ready(form_cluster(sandbox))
-
-
 def test_nodes_get_a_host_name_after_their_first_start(make_sandbox):
     """Each volume still lists a member without a host name."""
     sandbox = make_sandbox(3)

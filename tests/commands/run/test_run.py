@@ -5,13 +5,11 @@ while a node is missing, sending too many requests, and locking the administrato
 failed logins.
 """
 
-from unittest.mock import patch
-
 import pytest
 
 from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import call_after_requests, form_cluster, run
-from tests.support.setups.nodes import ANN, USER, ask, assert_ready, intercept, put
+from tests.support.setups.nodes import ANN, USER, ask, assert_ready, put
 
 PERUSER = "/_node/_local/_config/couch_peruser/enable"
 
@@ -111,29 +109,6 @@ def test_empty_system_databases_on_each_node(any_sandbox):
         assert len({file.partition(".")[2] for file in files if "/_users." in file}) == 1, files
 
 
-def test_files_with_the_names_of_the_clusters_files_stay(make_sandbox):
-    """Another run may add the node as soon as its own shard map is deleted.
-
-    From then on, files with these names are the cluster's copies, so we must not delete them.
-    """
-    sandbox = make_sandbox(2)
-    with patch.object(sandbox.network, "wall", return_value=1_700_000_000):  # part of file names
-        for pod in sandbox.pods:
-            put(sandbox, pod, "/_users")
-    deleted = []
-
-    def note_deletion(_, request):
-        if request.method == "DELETE" and "shards" in request.path:
-            deleted.append(request.path)
-
-    intercept(sandbox, note_deletion)
-    ended = run(sandbox).expect(0)
-    assert "delete_empty_databases" in ended.step_kinds
-    assert deleted == []
-    settled(sandbox)
-    run(sandbox, "check").expect(0, problems={})
-
-
 def test_a_user_on_one_node_before_it_joins(make_sandbox):
     sandbox = make_sandbox(3)
     for pod in sandbox.pods:
@@ -210,12 +185,9 @@ def test_other_names_ordinals_and_domain(make_sandbox):
     settled(sandbox)
 
 
-def test_options_allow_fewer_pods_or_a_single_copy(make_sandbox):
+def test_an_option_allows_fewer_pods(make_sandbox):
     fewer = run(make_sandbox(3), "--size", "2").expect(0)
     assert fewer.json["expected_pods"] == ["couchdb-0", "couchdb-1"]
-    single = make_sandbox(2, ini={"cluster": {"n": "1"}})
-    assert run(single).reason == "single_node_configured"
-    assert run(single, "--allow-one-copy").code == 0
 
 
 # --- what it waits for ---

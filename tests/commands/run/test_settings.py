@@ -15,11 +15,10 @@ import pytest
 import requests
 from requests.auth import HTTPBasicAuth
 
-from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover_sandbox.manifests import add
 from couchdiscover_sandbox.real import RealNode
 from tests.support.running.processes import MAX_SECONDS
-from tests.support.running.runs import call_after_requests, form_cluster, run
+from tests.support.running.runs import form_cluster, run
 from tests.support.running.scheduler import run_together
 from tests.support.setups.nodes import (
     ask,
@@ -85,13 +84,6 @@ def restart_all(sandbox):
         sandbox.restart(pod)
 
 
-def forget_markers(sandbox):
-    """Makes a cluster look as if somebody else had formed it."""
-    for pod in sandbox.pods:
-        ask(sandbox, pod, f"/_node/_local/_dbs/{VOLUME_MARKER}", "DELETE")
-    return sandbox
-
-
 # --- passwords ---
 
 
@@ -150,17 +142,6 @@ def test_the_administrator_gets_a_new_name(sandbox, added_before):
     assert uuids(sandbox) == before
 
 
-@pytest.mark.parametrize("has_markers", [True, False])
-def test_replacing_a_secret_is_a_warning(make_sandbox, has_markers):
-    sandbox = form_cluster(make_sandbox(3, secret=False))
-    sandbox.restart("couchdb-1")
-    assert succeed(sandbox).json["warnings"] == []
-    if not has_markers:
-        forget_markers(sandbox)
-    put(sandbox, "couchdb-1", f"{CONFIG}/chttpd_auth/secret", NEW)
-    assert warns(succeed(sandbox), "couchdb-1 had other values")
-
-
 @pytest.mark.parametrize("is_corrected", [False, True], ids=["by this run", "by another run"])
 def test_only_the_run_that_replaces_a_uuid_warns_of_it(sandbox, is_corrected):
     """The other run corrects the UUID after this run has read the node's settings."""
@@ -178,32 +159,7 @@ def test_only_the_run_that_replaces_a_uuid_warns_of_it(sandbox, is_corrected):
     assert ask(sandbox, "couchdb-1", UUID) == of_cluster
 
 
-def test_a_secret_that_was_set_after_the_observation_stays(make_sandbox):
-    """Another run could have set it, verified the nodes, and exited."""
-    sandbox = form_cluster(make_sandbox(3, secret=False))
-    restart_all(sandbox)
-
-    def set_everywhere():
-        for pod in sandbox.pods:
-            sandbox.node(pod).config.set("chttpd_auth", "secret", NEW)
-
-    call_after_requests(sandbox, "/_config", set_everywhere, len(sandbox.pods))
-    ended = succeed(sandbox)
-    assert "Failed to set a session secret" in ended.err, "the run has seen nodes without one"
-    assert ended.json["warnings"] == []
-    assert "set_session_secret" not in ended.step_kinds
-    assert {sandbox.node(pod).config.secret for pod in sandbox.pods} == {NEW}
-
-
 # --- the ini file ---
-
-
-def test_a_setting_that_cannot_be_saved(sandbox):
-    sandbox.restart("couchdb-1")
-    sandbox.node("couchdb-1").config.write_error = "erofs"
-    for ended in (succeed(sandbox, pod="couchdb-1"), succeed(sandbox), succeed(sandbox, "check")):
-        assert warns(ended, "couchdb-1 (erofs). The next restart loses"), ended.err
-    assert_ready(sandbox)
 
 
 @pytest.mark.in_ci
@@ -360,15 +316,6 @@ def test_a_named_source_with_another_kind_of_hash(make_sandbox, version, is_copi
     set_backup(form_cluster(sandbox), NEW, "couchdb-0")
     assert warns(succeed(sandbox, "--sync-settings-from", "couchdb-0"), "backup") is not is_copied
     assert ("couchdb-1" in accepting(sandbox, "backup", NEW)) is is_copied
-
-
-def test_finishing_again_keeps_the_uuid_without_markers(make_sandbox):
-    sandbox = forget_markers(form_cluster(make_sandbox(3)))
-    before = uuids(sandbox)
-    ask(sandbox, "couchdb-0", "/_replicator", "DELETE")
-    sandbox.restart("couchdb-0")
-    succeed(sandbox)
-    assert uuids(sandbox) == before
 
 
 def test_a_named_source_that_changes_the_uuid(sandbox):

@@ -32,15 +32,7 @@ def refill_while_a_peer_is_down(make):
     return sandbox
 
 
-def test_an_ordinary_restart_begins_no_maintenance_mode(make_sandbox):
-    sandbox = refill_while_a_peer_is_down(make_sandbox)
-    start_pod(sandbox, FIRST)
-    run(sandbox, pod=FIRST).expect(0)
-    sandbox.restart(POD)
-    assert "close_node" not in run(sandbox, pod=POD).step_kinds
-
-
-def test_run_undoes_no_write_that_two_copies_have_acknowledged(make_sandbox):
+def test_later_runs_undo_no_write_and_begin_no_maintenance_mode(make_sandbox):
     sandbox = refill_while_a_peer_is_down(make_sandbox)
     put(sandbox, POD, "/orders/_local/cursor", {"at": 2})
     ask(sandbox, POD, "/orders/_local/lock?rev=0-1", "DELETE")
@@ -49,6 +41,8 @@ def test_run_undoes_no_write_that_two_copies_have_acknowledged(make_sandbox):
     assert local_values(sandbox, POD) == local_values(sandbox, SECOND) == {"cursor": 2}
     run(sandbox).expect(0)
     assert local_values(sandbox, POD) == {"cursor": 2}
+    sandbox.restart(POD)
+    assert "close_node" not in run(sandbox, pod=POD).step_kinds
 
 
 def test_what_was_skipped_is_named_once(make_sandbox):

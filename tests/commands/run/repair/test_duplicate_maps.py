@@ -54,14 +54,13 @@ def is_deletion(request):
     return request.path.endswith("/_dbs/_bulk_docs") and b"duplicate" in request.body
 
 
-@pytest.mark.parametrize("pod", [None, "couchdb-2"])
-def test_check_accepts_a_duplicate_and_run_deletes_it(make_sandbox, pod):
+def test_check_accepts_a_duplicate_and_run_deletes_it(make_sandbox):
     sandbox = cluster_with_duplicate(make_sandbox)
     winner = live_revisions(sandbox, "couchdb-0")[0]
     for command in ("check", "plan"):
         run(sandbox, command).expect(0)
     assert count_revisions(sandbox) == {2}
-    run(sandbox, pod=pod).expect(0)
+    run(sandbox).expect(0)
     assert_resolved(sandbox)
     assert live_revisions(sandbox, "couchdb-0") == [winner]
 

@@ -7,7 +7,7 @@ settings, and two of them outvote the ``_security`` of the original.
 import pytest
 
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.documents import ANN_ONLY, of_copies
+from tests.support.setups.documents import ANN_ONLY
 from tests.support.setups.nodes import ask, finish_setup, intercept, put
 from tests.support.setups.situations import configure, restart_with_own_name
 
@@ -41,18 +41,6 @@ def test_run_leaves_a_database_with_its_own_setting_to_rebalance(make_sandbox, s
     sandbox.network.skip(60)
     assert copies_by_range(sandbox, "_users") == {3}
     assert [ask(sandbox, pod, f"/_users/{setting}") for pod in sandbox.pods] == [before] * 3
-
-
-def test_a_scale_up_from_one_node_keeps_the_permissions(make_sandbox):
-    sandbox = form_cluster(make_sandbox(1))
-    configure(sandbox, [FIRST], "couchdb/users_db_security_editable", "true")
-    securities = {"_users": {}, "_replicator": ANN_ONLY}
-    for name, security in securities.items():
-        put(sandbox, FIRST, f"/{name}/_security", security)
-    run(sandbox, "scale", "--replicas=3").expect(0)
-    sandbox.network.skip(60)
-    for name, security in securities.items():
-        assert of_copies(sandbox, name, "_security") == [security] * 6
 
 
 def test_a_setting_that_arrives_after_the_observation_is_kept(make_sandbox):

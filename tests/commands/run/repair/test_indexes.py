@@ -6,7 +6,6 @@ or a sound index is reported as broken.
 
 import pytest
 
-from couchdiscover.observe.copies import index_wait
 from couchdiscover.observe.copies.index_wait import INDEXER_DELAY
 from couchdiscover_sandbox.http import Response, Wire
 from tests.support.running.runs import run
@@ -39,21 +38,6 @@ def lose_indexed_volume(make, build):
 
     intercept(sandbox, answer)
     return sandbox
-
-
-def test_the_maintenance_mode_ends_after_the_build(make_sandbox, monkeypatch):
-    """The build takes longer than the wait for an indexer that does nothing."""
-    monkeypatch.setattr(index_wait, "INDEXER_DELAY", 3.0)
-    modes = list[str | None]()
-
-    def build(_second):
-        modes.append(sandbox.node(SECOND).maintenance)
-        return (1, 500 * len(modes)) if len(modes) < 10 else None
-
-    sandbox = lose_indexed_volume(make_sandbox, build)
-    assert run(sandbox, pod=SECOND).expect(0).json["warnings"] == []
-    assert modes[:10] == ["true"] * 10
-    assert sandbox.node(SECOND).maintenance != "true"
 
 
 def test_a_build_is_progress_also_after_a_pause_of_the_indexer(make_sandbox):

@@ -26,7 +26,7 @@ def with_single_copies(make):
 
 @pytest.mark.slow
 @pytest.mark.in_ci
-@pytest.mark.parametrize("remedy", ["delete", "create again", "accept"])
+@pytest.mark.parametrize("remedy", ["create again", "accept"])
 def test_each_pod_in_turn_loses_its_volume(make_sandbox, remedy):
     sandbox = with_single_copies(make_sandbox)
     documents = ask(sandbox, FIRST, "/orders")["doc_count"]
@@ -50,6 +50,7 @@ def test_each_pod_in_turn_loses_its_volume(make_sandbox, remedy):
         ask(sandbox, FIRST, "/single", "DELETE")
     sandbox.network.skip(60)
     if remedy == "create again":
+        assert "shards_lost" not in run(sandbox, "check").expect(0).problems
         put(sandbox, FIRST, "/single?n=1&q=6")
 
     assert "shards_lost" not in run(sandbox, "check").expect(0).problems

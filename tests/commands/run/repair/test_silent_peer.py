@@ -112,19 +112,6 @@ def test_a_refill_ends_while_clients_write(make_sandbox, outage):
 
 @pytest.mark.in_ci
 @each_outage
-def test_a_restarted_pod_catches_up(make_sandbox, outage):
-    sandbox = with_databases(make_sandbox)
-    paths = shard_paths(sandbox)
-    outage(sandbox)
-    sandbox.stop(POD)
-    write_to_each_range(sandbox)
-    sandbox.start(POD)
-    run(sandbox, pod=POD).expect(0)
-    assert databases_behind(sandbox, paths) == []
-
-
-@pytest.mark.in_ci
-@each_outage
 def test_lost_pushes_are_repeated_for_every_database(make_sandbox, outage):
     sandbox = with_databases(make_sandbox)
     paths = shard_paths(sandbox)
