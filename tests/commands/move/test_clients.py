@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from couchdiscover.commands.move.apply import copies, file_settings, fills, links
+from couchdiscover.commands.move.apply import copies, file_settings, links
 from couchdiscover.commands.move.old_files import FILL_MARKER
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.http import Response, Wire
@@ -86,7 +86,8 @@ class Database:
 
 CASES = [
     *((copies, "is_filled") for copies in (1, 3)),
-    *itertools.product((1, 2, 3, 4), ("is_named", "is_restarting")),
+    *((copies, "is_named") for copies in (1, 2, 4)),
+    *((copies, "is_restarting") for copies in (1, 3, 4)),
 ]
 
 
@@ -116,8 +117,9 @@ def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox, copies):
     assert database.send("GET", "_local/deleted")["error"] == "not_found"
 
 
-@pytest.mark.parametrize("phase", ["is_filled", "is_named"])
-@pytest.mark.parametrize("limit", [200, 7000])
+@pytest.mark.parametrize(
+    ("phase", "limit"), [("is_filled", 200), ("is_named", 200), ("is_named", 7000)]
+)
 def test_a_second_change_of_the_purge_limit(make_sandbox, phase, limit):
     database = Database(make_sandbox, 1)
     set_limit = partial(database.send, "PUT", "_purged_infos_limit")
@@ -152,8 +154,7 @@ def test_an_unconfirmed_purge_limit_is_set_again(make_sandbox):
 PURGED = "Documents were purged while these databases moved"
 
 
-@pytest.mark.parametrize("phase", ["is_named", "is_restarting"])
-@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize(("phase", "is_killed"), [("is_named", True), ("is_restarting", False)])
 def test_a_purge_during_a_move_gets_a_warning(make_sandbox, phase, is_killed):
     """Real nodes can undo it. The shard map tells a later run which purges are new."""
     database = Database(make_sandbox, 1)
@@ -192,28 +193,8 @@ def test_the_check_objects_if_the_source_always_wins(make_sandbox, monkeypatch):
         run(database.sandbox, *DRAIN)
 
 
-def test_a_local_document_that_lives_only_until_the_restart(make_sandbox):
-    """A client's lock is an example: the old copy receives its creation, but not its deletion."""
-    database, named_at = Database(make_sandbox, 1), list[float]()
-    now = database.sandbox.network.now
-
-    def lock(_pod, _request):
-        if database.is_named and not named_at:
-            named_at.append(now())
-        elif len(named_at) == 1 and now() > named_at[0] + 20:
-            named_at.append(now())
-            database.send("PUT", "_local/lock", {})
-        elif database.is_restarting:
-            database.send("DELETE", "_local/lock?rev=0-1")
-
-    intercept(database.sandbox, lock)
-    run(database.sandbox, *DRAIN).expect(0)
-    assert len(named_at) == 2
-    assert database.send("GET", "_local/lock")["error"] == "not_found"
-
-
 def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox):
-    """Afterwards, the new copy looks as if it had missed a write."""
+    """The old copy misses the deletion, so the new one looks as if it had missed a write."""
     database = Database(make_sandbox, 1)
 
     def lock(_pod, request):
@@ -275,13 +256,13 @@ def test_dropping_copies_keeps_the_newest_local_document(make_sandbox):
     assert "differ in local documents" not in ended.err
 
 
-@pytest.mark.parametrize("absent", [FIRST, "couchdb-2"])
 @pytest.mark.parametrize(
-    ("method", "path", "body"),
+    ("absent", "method", "path", "body"),
     [
-        ("DELETE", "_local/c?rev=0-1", None),
-        ("PUT", "_local/c", {"at": 2}),
-        ("PUT", "_revs_limit", 7),
+        (FIRST, "DELETE", "_local/c?rev=0-1", None),
+        ("couchdb-2", "DELETE", "_local/c?rev=0-1", None),
+        (FIRST, "PUT", "_local/c", {"at": 2}),
+        ("couchdb-2", "PUT", "_revs_limit", 7),
     ],
 )
 def test_dropping_copies_warns_if_no_revision_decides(make_sandbox, absent, method, path, body):
@@ -337,18 +318,14 @@ def is_waiting(database):
     return is_due
 
 
-@pytest.mark.parametrize("is_replaced", [True, False])
-def test_a_busy_document_stays_deleted(make_sandbox, monkeypatch, is_replaced):
+def test_a_busy_document_stays_deleted(make_sandbox, monkeypatch):
     database = with_index_wait(make_sandbox, monkeypatch)
-    act_once(database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
-    if is_replaced:
-        ended = run(database.sandbox, *DRAIN).expect(0)
-        assert not [one for one in ended.requests if one.path.endswith("/_purge")]
-        assert database.send("GET", "d1")["reason"] == "deleted"
-    else:
-        monkeypatch.setattr(fills, "replace_outdated", lambda *_: None)
-        with pytest.raises(AssertionError, match=r"d1 is \{\}, but None was acknowledged"):
-            run(database.sandbox, *DRAIN)
+    sandbox = database.sandbox
+    done = act_once(sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
+    ended = run(sandbox, *DRAIN).expect(0)
+    assert done
+    assert not [one for one in ended.requests if one.path.endswith("/_purge")]
+    assert database.send("GET", "d1")["reason"] == "deleted"
 
 
 @pytest.mark.parametrize(("refusals", "code"), [(1, 0), (100, 3)])

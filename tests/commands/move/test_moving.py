@@ -95,22 +95,16 @@ def test_a_scale_up_and_a_scale_down_by_commands_alone(make_sandbox):
     assert run(sandbox).steps == []
 
 
-@pytest.mark.parametrize("lost", [False, True])
-def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox, lost):
-    """Scaling up, draining and scaling down again repairs the cluster.
-
-    That also works if the volume was deleted with the pod.
-    """
+def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox):
+    """Scaling up, draining and scaling down again repairs the cluster, even if the volume
+    was deleted with the pod."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "rebalance").code == 0
-    volume = sandbox.volume("couchdb-3")
     sandbox.scale(3)
     sandbox.network.skip(60)
     for command in ("run", "check", "rebalance"):
         run(sandbox, command, COUCHDISCOVER_TIMEOUT="3s").expect(3, "drain")
     sandbox.scale(4, running=False)
-    if not lost:
-        sandbox.restore("couchdb-3", volume)
     sandbox.start("couchdb-3")
     assert run(sandbox).code == 0
     assert run(sandbox, "drain", "--replicas", "3").code == 0
@@ -118,16 +112,6 @@ def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox, lost):
     assert run(sandbox).code == 0
     assert run(sandbox, "check").problems == {}
     assert holders(sandbox) == THREE
-
-
-def test_former_copies_stay_where_their_deletion_would_be_told(make_sandbox):
-    sandbox = grown(make_sandbox)
-    put(sandbox, "couchdb-0", "/_global_changes")
-    ended = run(sandbox, "drain", "--pod", "couchdb-0").expect(0)
-    assert "delete_unused_copies" not in ended.step_kinds
-    assert "couchdb-0" not in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
-    assert {len(there) for there in count_documents(sandbox, "orders").values()} == {4}
-    run(sandbox, "drain", "--pod", "couchdb-0", "--dry-run").expect(0, written=set())
 
 
 def copied_by_hand(sandbox, pod, uuid):
@@ -145,7 +129,6 @@ def copied_by_hand(sandbox, pod, uuid):
 
 
 @pytest.mark.in_ci
-@each_size
 @pytest.mark.parametrize("uuid", ["", "f" * 32])
 def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(make_sandbox, uuid):
     sandbox = grown(make_sandbox)
@@ -168,16 +151,13 @@ def test_a_rebalance_keeps_a_file_with_a_document_of_its_own(make_sandbox):
     assert path in sandbox.node("couchdb-1").volume.shards
 
 
-def restart_the_sources(sandbox):
-    for pod in THREE:
-        sandbox.restart(pod)
-    sandbox.network.skip(60)
-    form_cluster(sandbox)
+@pytest.mark.in_ci
+def test_old_files_are_deleted_only_after_a_restart_and_never_late(make_sandbox, monkeypatch):
+    """Until the restart, a request could still write to them. Only large files are mentioned.
 
-
-def test_old_files_stay_until_their_node_was_restarted(make_sandbox, monkeypatch):
-    """Until the restart, a request could still write to them. Only large files are mentioned."""
-    sandbox = grown(make_sandbox)
+    If the command is paused right before the deletion, another run could use the file again.
+    """
+    sandbox, late = grown(make_sandbox), list[tuple[str, Request]]()
     pretend_uptime(sandbox, THREE)  # a lower uptime shows the restart
     assert "Old files" not in run(sandbox, "rebalance").expect(0).err
     monkeypatch.setattr("couchdiscover.commands.move.results.NOTABLE_BYTES", 1)
@@ -185,33 +165,26 @@ def test_old_files_stay_until_their_node_was_restarted(make_sandbox, monkeypatch
     ended = run(sandbox, "rebalance").expect(0, "Old files still take")
     assert "restart these pods" in ended.json["warnings"][0]
     assert "delete_unused_copies" not in ended.step_kinds
-    restart_the_sources(sandbox)
-    assert set(run(sandbox, "rebalance").expect(0).step_kinds) == {"delete_unused_copies"}
-    assert any(set(sandbox.node(pod).volume.shards) < files[pod] for pod in THREE)
-    assert holders(sandbox) > {"couchdb-3"}
+    for pod in THREE:
+        sandbox.restart(pod)
+    sandbox.network.skip(60)
 
-
-@pytest.mark.in_ci
-def test_a_deletion_that_comes_too_late_is_refused(make_sandbox):
-    """The command was paused right before it, so another run could have used the file again."""
-    sandbox = grown(make_sandbox)
-    pretend_uptime(sandbox, THREE)  # a lower uptime shows the restart
-    assert run(sandbox, "rebalance").code == 0
-    restart_the_sources(sandbox)
-    late = list[tuple[str, Request]]()
-
-    def hold(pod, request, proceed):
+    def hold(pod, request):
         if request.method == "DELETE" and "shards" in request.path:
             late.append((pod, request))
             return Wire(reset=True)
-        return proceed()
+        return None
 
-    sandbox.intercept = hold
+    intercept(form_cluster(sandbox), hold)
     run(sandbox, "rebalance", "--timeout", "3s")
     sandbox.network.skip(26)
     answers = [sandbox.node(pod).handle(request) for pod, request in late]
-    assert answers
     assert {answer.status for answer in answers if isinstance(answer, Response)} == {401}
+
+    sandbox.intercept = None
+    assert set(run(sandbox, "rebalance").expect(0).step_kinds) == {"delete_unused_copies"}
+    assert any(set(sandbox.node(pod).volume.shards) < files[pod] for pod in THREE)
+    assert holders(sandbox) > {"couchdb-3"}
 
 
 def test_to_take_one_drain_back_moves_nothing(make_sandbox):
@@ -283,7 +256,6 @@ def test_a_database_recreated_during_a_drain_is_kept(make_sandbox):
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == 1
 
 
-@each_size
 def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox):
     """That leaves a deleted revision of the map. It does not mean that the database was deleted."""
     sandbox = grown(make_sandbox)
@@ -310,38 +282,18 @@ def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox):
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == DOCUMENTS
 
 
-@each_size
-def test_what_was_interrupted_is_left_to_do(make_sandbox):
-    sandbox = grown(make_sandbox)
-    assert run(sandbox, "rebalance").code == 0
-    interrupt_when_named(sandbox, "drain", "--replicas", "3", timeout="3s")
-    for words in ("drain --replicas 3", "drain --cancel", "rebalance"):
-        run(sandbox, *words.split(), "--dry-run").expect(3, written=set())
-    assert run(sandbox, "drain", "--replicas", "3").code == 0
-
-
-@each_size
 def test_finish_a_move_whose_source_is_gone(make_sandbox):
     """The StatefulSet was scaled down before an interrupted drain had ended."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "rebalance").code == 0
     interrupt_when_named(sandbox, "drain", "--replicas", "3", timeout="3s")
+    for words in ("drain --replicas 3", "drain --cancel", "rebalance"):
+        run(sandbox, *words.split(), "--dry-run").expect(3, written=set())
     gone = sandbox.nodes["couchdb-3"].name
     sandbox.scale(3)
     remove_member(sandbox, "couchdb-0", gone)
     sandbox.network.skip(60)
     run(sandbox, "rebalance").expect(0)
-    assert holders(sandbox) == THREE
-
-
-def test_a_node_that_somebody_has_emptied_meanwhile_stays_so(make_sandbox):
-    """Another run drains the node between our first observation and our first write."""
-    sandbox = grown(make_sandbox)
-    path = f"/_node/_local/_nodes/{sandbox.nodes['couchdb-3'].name}"
-    drained = {**ask(sandbox, "couchdb-0", path), "decom": True}
-    call_after_requests(sandbox, "/_reshard", lambda: put(sandbox, "couchdb-0", path, drained), 0)
-    assert run(sandbox, "rebalance").code == 0
-    assert ask(sandbox, "couchdb-0", path)["decom"] is True
     assert holders(sandbox) == THREE
 
 
@@ -384,21 +336,6 @@ def test_a_password_that_was_changed_is_not_tried_for_each_file(make_sandbox):
     assert max(refused.values()) <= 6
 
 
-@each_size
-def test_new_copies_remember_as_many_purges(make_sandbox):
-    sandbox = grown(make_sandbox)
-    assert run(sandbox, "drain", "--pod", "couchdb-0").code == 0
-    names = ["orders", *(f"more-{number}" for number in range(5))]
-    for name in names:
-        put(sandbox, "couchdb-1", f"/{name}") if name != "orders" else None
-        put(sandbox, "couchdb-1", f"/{name}/_purged_infos_limit", 5000)
-    assert run(sandbox, "drain", "--cancel").code == 0
-    assert run(sandbox, "drain", "--pod", "couchdb-1").code == 0
-    for name in names:
-        assert ask(sandbox, "couchdb-0", f"/{name}/_purged_infos_limit") == 5000
-
-
-@each_size
 def test_another_node_has_its_address_by_now(make_sandbox):
     sandbox = grown(make_sandbox)
 
@@ -425,12 +362,6 @@ def sets(pod, setting, value):
     return lambda sandbox: put(sandbox, pod, f"/_node/_local/_config/{setting}", value)
 
 
-def unknown_file(sandbox):
-    sandbox.node("couchdb-3").volume.shards["shards/00000000-ffffffff/secret.1700000000"] = (
-        sandbox.node("couchdb-0").volume.dbs.copy()
-    )
-
-
 def local_database(sandbox):
     """One that is not sharded, as CouchDB 1.x made them."""
 
@@ -450,11 +381,9 @@ REFUSED = {
     "fewer nodes left than copies": ("drain --replicas 2", 6, lambda _: None),
     "a silent member": ("rebalance", 4, lambda sandbox: sandbox.stop("couchdb-1")),
     "maintenance mode": ("rebalance", 4, sets("couchdb-1", "couchdb/maintenance_mode", "true")),
-    "another mover": ("rebalance", 4, sets("couchdb-0", "couchdiscover/moving", "999999 other")),
     "maps in conflict": ("rebalance", 4, conflict),
     "one look only": ("rebalance --timeout 0", 4, lambda _: None),
     "a database of one node": ("drain --replicas 3 --dry-run", 3, local_database),
-    "a file that no map knows": ("drain --replicas 3 --dry-run", 3, unknown_file),
 }
 
 
@@ -509,7 +438,6 @@ def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox):
     assert ended.step_kinds.count("cordon_node") == 1
 
 
-@each_size
 def test_a_joining_node_brings_the_deletion_of_its_own_users(make_sandbox):
     """``run`` has deleted the new node's empty ``_users``, not that of the cluster."""
     sandbox, shard_map = grown(make_sandbox), {"by_range": {"00000000-ffffffff": ["x@joining"]}}

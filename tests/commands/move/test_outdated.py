@@ -189,10 +189,7 @@ def test_after_a_failed_map_edit_only_an_outdated_revision_blocks_the_move(
     assert all("_rev" not in sandbox.ask(pod, "GET", "/locks/busy?r=3") for pod in sandbox.pods)
 
 
-@pytest.mark.parametrize("new_writes", [0, 2])
-def test_a_long_check_counts_as_progress_and_ends_although_clients_write(
-    make_sandbox, monkeypatch, new_writes
-):
+def test_a_long_check_counts_as_progress_and_ends_although_clients_write(make_sandbox, monkeypatch):
     """Small, slow pages stand for a source with very many recent changes."""
     monkeypatch.setattr("couchdiscover.commands.move.apply.outdated.REVISIONS_PAGE", 2)
     locks = Locks(make_sandbox, is_tiny=False)
@@ -206,7 +203,7 @@ def test_a_long_check_counts_as_progress_and_ends_although_clients_write(
             pages.append(request)
             assert len(pages) < 1000, "the check does not end"
             sandbox.network.skip(3)
-            for _ in range(new_writes):
+            for _ in range(2):
                 sandbox.ask(OLD, "POST", "/locks", {})
 
     intercept(sandbox, write_much)

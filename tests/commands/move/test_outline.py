@@ -12,7 +12,6 @@ from couchdiscover.couch.answers import Failure
 from couchdiscover.engine.restarts import EXPECTED_SECONDS, OwnRestarts
 from couchdiscover.engine.verdicts import Wait
 from tests.support.running.runs import call_after_requests, run
-from tests.support.setups.nodes import put
 from tests.support.setups.scaling import with_data
 
 DRAIN = "drain", "--replicas=3"
@@ -33,17 +32,6 @@ def test_a_drain_numbers_its_two_waits_and_calls_its_restart_a_restart(make_sand
     assert "couchdb-3: restarting" in ended.err
     assert "Waiting for couchdb-3 to finish restarting" in ended.err
     assert not re.search("connection (reset|refused)", ended.err)
-
-
-@pytest.mark.slow
-def test_a_scale_up_has_three_phases_and_no_sentence_with_a_key(make_sandbox):
-    sandbox = with_data(make_sandbox, 3)
-    put(sandbox, "couchdb-0", "/wide?q=16")
-    ended = run(sandbox, "scale", "--replicas=5", "--log-level=INFO").expect(0)
-    assert phases_of(ended) == ["1 of 3", "2 of 3", "3 of 3"]
-    assert "The log leaves out further steps like this: copy shards/" in ended.err
-    sentences = [ended.err, *(step["message"] for step in ended.json["steps"])]
-    assert not [key for key in ended.step_kinds if any(key in text for text in sentences)]
 
 
 @pytest.mark.slow

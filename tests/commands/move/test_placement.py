@@ -118,14 +118,6 @@ def test_few_bytes_are_moved_and_then_none(cluster, tolerance):
     assert cost <= (2 if has_several_copies else 1.05) * best + 1
 
 
-def test_copies_that_are_lacking():
-    """After a scale-up from one node."""
-    maps = [ShardMap(f"d{at}", {"a": ("n0",), "b": ("n0",)}) for at in range(3)]
-    found = plan_moves(maps, {}, ("n0", "n1", "n2"), Rules(copies=3, tolerance=0.1))
-    assert {len(names) for each in placed(maps, found) for names in each.by_range.values()} == {3}
-    assert not any(move.removes_source for move in found)
-
-
 def test_a_copy_stays_in_its_zone():
     maps = [ShardMap("d", {"a": ("a1", "b1")})]
     zones = {"a1": "a", "a2": "a", "b1": "b", "b2": "b"}

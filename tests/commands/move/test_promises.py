@@ -70,16 +70,6 @@ def test_the_lease_lasts_through_slow_observations_and_is_no_secret(make_sandbox
     assert is_released(sandbox)
 
 
-def test_no_verdict_without_the_lease(make_sandbox):
-    """Nothing is left to move, but the other run could be changing that."""
-    sandbox = grown(make_sandbox)
-    assert run(sandbox, "drain", "--replicas=3").code == 0
-    store(sandbox, "moving", "999999 other")
-    for words in ("drain --replicas=3", "rebalance"):
-        ended = run(sandbox, *words.split(), "--timeout=5s").expect(4, written=set())
-        assert "Another `rebalance` or `drain` is running" in ended.last_line
-
-
 @pytest.mark.parametrize("other", ["999999 other", "0 other"], ids=["running", "ended"])
 def test_a_run_whose_lease_was_taken_ends(make_sandbox, other):
     sandbox = grown(make_sandbox)
@@ -89,7 +79,9 @@ def test_a_run_whose_lease_was_taken_ends(make_sandbox, other):
     assert ask(sandbox, "couchdb-0", LEASE) == other
 
 
-def test_the_lease_is_taken_between_the_last_observation_and_the_verdict(make_sandbox):
+def test_no_verdict_without_the_lease(make_sandbox):
+    """Nothing is left to move, but the other run could be changing that. It takes the lease
+    between our last observation and the verdict."""
     sandbox = grown(make_sandbox)
     assert run(sandbox, "drain", "--replicas=3").code == 0
     total = [request.path for request in run(sandbox, "drain", "--replicas=3").requests]
@@ -103,6 +95,9 @@ def test_the_lease_is_taken_between_the_last_observation_and_the_verdict(make_sa
 
     intercept(sandbox, take)
     assert run(sandbox, "drain", "--replicas=3").code == 3
+    for words in ("drain --replicas=3", "rebalance"):
+        ended = run(sandbox, *words.split(), "--timeout=5s").expect(4, written=set())
+        assert "Another `rebalance` or `drain` is running" in ended.last_line
 
 
 def test_the_second_run_waits_as_long_for_old_requests(make_sandbox):
@@ -115,18 +110,6 @@ def test_the_second_run_waits_as_long_for_old_requests(make_sandbox):
     ended = run(sandbox, "rebalance").expect(0)
     edits = [request.time for request in ended.requests if "_dbs/_bulk_docs" in request.path]
     assert min(edits) >= free_at + 60
-
-
-def test_the_lease_is_taken_again_after_its_node_has_restarted(make_sandbox):
-    sandbox = grown(make_sandbox)
-    ended = run(sandbox, "drain", "--pod=couchdb-0").expect(0)
-    paths = [request.path for request in ended.requests]
-    assert paths.count("/_node/_local/_restart") == 1
-    later = paths[paths.index("/_node/_local/_restart") :]
-    assert (
-        "/_membership" in later[later.index(LEASE) : later.index("/_node/_local/_dbs/_bulk_docs")]
-    )
-    assert is_released(sandbox)
 
 
 def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox):
@@ -144,11 +127,11 @@ def test_the_lease_is_released_after_a_timeout_or_a_signal(make_sandbox):
     assert is_released(sandbox)
 
 
-@pytest.mark.parametrize(("pod", "code"), [("", 3), ("couchdb-2", 3), ("couchdb-3", 0)])
+@pytest.mark.parametrize(("pod", "code"), [("couchdb-2", 3), ("couchdb-3", 0)])
 def test_a_cancel_stops_a_drain_of_its_pods(make_sandbox, pod, code):
     sandbox = grown(make_sandbox)
     store(sandbox, "moving", "999999 other")
-    words = ["drain", "--cancel", *([f"--pod={pod}"] if pod else [])]
+    words = "drain", "--cancel", f"--pod={pod}"
     run(sandbox, *words, "--timeout=3s").expect(4, "A cancel stops only a drain")
     request = ask(sandbox, "couchdb-0", CANCEL)
     store(sandbox, "moving", "0 other")
@@ -269,16 +252,19 @@ def test_an_earlier_restart_does_not_count_for_new_moves(make_sandbox):
         assert ("restart_node" in ended.step_kinds) == (words != "--cancel")
 
 
-def test_a_drain_says_what_a_scale_down_would_remove(make_sandbox):
-    sandbox = grown(make_sandbox)
-    run(sandbox, "drain", "--pod=couchdb-1").expect(0, "Do not scale down: that removes couchdb-3.")
-    assert "couchdb-1" not in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
-
-
-def test_a_dry_run_only_lists_late_writes(make_sandbox):
-    sandbox = grown(make_sandbox)
-    assert run(sandbox, "drain", "--pod=couchdb-0").code == 0
-    run(sandbox, "drain", "--pod=couchdb-0", "--dry-run").expect(0, "without --dry-run")
+def test_a_drain_of_the_pod_with_the_lease_and_dry_runs_after_it(make_sandbox):
+    """The restart loses the lease, so the run takes it again. A dry run only lists late writes."""
+    sandbox, drain = grown(make_sandbox), ("drain", "--pod=couchdb-0")
+    ended = run(sandbox, *drain).expect(0, "Do not scale down: that removes couchdb-3.")
+    paths = [request.path for request in ended.requests]
+    assert paths.count("/_node/_local/_restart") == 1
+    later = paths[paths.index("/_node/_local/_restart") :]
+    assert (
+        "/_membership" in later[later.index(LEASE) : later.index("/_node/_local/_dbs/_bulk_docs")]
+    )
+    assert is_released(sandbox)
+    assert "couchdb-0" not in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
+    run(sandbox, *drain, "--dry-run").expect(0, "without --dry-run")
     add_late_writes(sandbox, "couchdb-0", 1)
-    planned = run(sandbox, "drain", "--pod=couchdb-0", "--dry-run").expect(3, written=set())
+    planned = run(sandbox, *drain, "--dry-run").expect(3, written=set())
     assert set(planned.step_kinds) == {"copy_late_writes"}

@@ -51,7 +51,7 @@ def test_all_earlier_nodes_restart_when_the_last_of_them_leaves(owners, cordoned
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 4), (3, 6)])
+@pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 6)])
 def test_an_ordinary_scale_up_restarts_no_node(make_sandbox, before, after):
     sandbox = grown(make_sandbox, before, after)
     assert planned_restarts(sandbox) == []

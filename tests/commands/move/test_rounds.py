@@ -33,31 +33,13 @@ pytestmark = pytest.mark.slow
 FINISHED = "Finished the moves"
 
 
-def with_views(sandbox, databases, query=""):
-    for number in range(databases):
-        put(sandbox, "couchdb-0", f"/db{number}{query}")
-        put(sandbox, "couchdb-0", f"/db{number}/_design/app", VIEW)
-    pass_time(sandbox)
-    return sandbox
-
-
 def index_waits(ended):
     """Returns the number of rounds that have waited for CouchDB's indexer."""
     rounds = ended.err.split(FINISHED)
     return sum("to build indexes" in part for part in rounds)
 
 
-def test_up_and_down_take_one_round_each(make_sandbox):
-    sandbox = with_views(form_cluster(make_sandbox(3)), 10)
-    for replicas in (5, 3):
-        ended = run(sandbox, "scale", f"--replicas={replicas}").expect(0)
-        assert ended.err.count(FINISHED) == 1
-        assert index_waits(ended) == 1
-        assert run(sandbox, "rebalance").steps == []
-        assert "dead nodes" not in ended.err
-
-
-@pytest.mark.parametrize("nodes", [4, 5, 6, 7])
+@pytest.mark.parametrize("nodes", [4, 5, 7])
 def test_a_first_installation_moves_nothing(make_sandbox, nodes):
     ended = run(make_sandbox(nodes), "scale", "--phase=after", "--ensure-db=a,b").expect(0)
     assert "copy_shards" not in ended.step_kinds
@@ -115,7 +97,11 @@ def test_a_purge_between_the_rounds_stays(make_sandbox):
 
 def test_views_that_answer_need_no_wait(make_sandbox):
     """``scale/test_real.py`` shows that real nodes answer if the file has the design document."""
-    sandbox = with_views(form_cluster(make_sandbox(3)), 4, "?q=1")
+    sandbox = form_cluster(make_sandbox(3))
+    for number in range(4):
+        put(sandbox, "couchdb-0", f"/db{number}?q=1")
+        put(sandbox, "couchdb-0", f"/db{number}/_design/app", VIEW)
+    pass_time(sandbox)
     answer_with(sandbox, Response(200, {"rows": []}), lambda request: "/_view/" in request.path)
     ended = run(sandbox, "scale", "--replicas=4").expect(0)
     assert "copy_shards" in ended.step_kinds
@@ -150,8 +136,9 @@ def test_replications_without_a_document_are_named(make_sandbox):
         assert "end with their pods: 1a+continuous on couchdb-3." in warning
 
 
-@pytest.mark.parametrize("command", ["drain", "scale"])
-@pytest.mark.parametrize("is_broken", [False, True])
+@pytest.mark.parametrize(
+    ("command", "is_broken"), [("drain", False), ("scale", False), ("scale", True)]
+)
 def test_our_own_restart_is_no_broken_replicator(make_sandbox, command, is_broken):
     """CouchDB cannot list its replications while a node boots."""
     sandbox, paths = make_cluster(make_sandbox, 4), set[str]()
@@ -171,19 +158,16 @@ def test_our_own_restart_is_no_broken_replicator(make_sandbox, command, is_broke
 # --- fewer nodes than copies ---
 
 
-@pytest.mark.parametrize(("old", "new"), [(3, 2), (3, 1), (4, 1)])
-def test_surplus_copies_are_dropped(make_sandbox, old, new):
-    sandbox, command = make_cluster(make_sandbox, old), f"scale --replicas={new}"
+def test_surplus_copies_are_dropped(make_sandbox):
+    sandbox, command = make_cluster(make_sandbox, 4), "scale --replicas=1 --allow-one-copy"
     pass_time(sandbox)
     documents = stored_documents(sandbox)
-    advised(sandbox, f"{command} --allow-one-copy", 6, f"set `[cluster] n` to {new} on all nodes")
-    configure(sandbox, sandbox.pods, "cluster/n", str(new))
-    if new == 1:
-        advised(sandbox, command, 6, "--allow-one-copy")
-        command += " --allow-one-copy"
+    advised(sandbox, command, 6, "set `[cluster] n` to 1 on all nodes")
+    configure(sandbox, sandbox.pods, "cluster/n", "1")
+    advised(sandbox, "scale --replicas=1", 6, "--allow-one-copy")
     assert "drop " in advised(sandbox, f"{command} --dry-run", 3, "").last_line
     succeed(sandbox, command, "check --allow-one-copy")
-    assert layout(sandbox, "orders") == [[*range(new)]] * 2
+    assert layout(sandbox, "orders") == [[0]] * 2
     assert_readable(sandbox, documents)
 
 

@@ -48,16 +48,12 @@ def test_a_killed_run_leaves_no_pod_out_of_the_service(sandbox, command):
 
 
 @pytest.mark.parametrize("down", [FIRST, SECOND])
-def test_a_cancel_returns_the_pod_while_another_is_down(sandbox, down):
+def test_each_command_names_the_pod_and_a_cancel_returns_it_while_another_is_down(sandbox, down):
     """One failed Kubernetes node can take both the Job and a pod with it."""
-    kill_a_drain_at_nolb(sandbox)
-    stop_pods(sandbox, down)
-    run(sandbox, "drain", "--cancel", "--timeout=30s")
-    assert sandbox.ask(NEW, "GET", "/_up")["status"] == "ok"
-
-
-def test_each_command_names_a_pod_that_a_drain_has_left_out(sandbox):
     kill_a_drain_at_nolb(sandbox)
     for command in ("run", "plan", "adopt", "check", "check --wait", "check --for serving"):
         assert f"before their restart: {NEW}." in run(sandbox, *command.split()).out, command
     assert f"before their restart: {NEW}." in run(sandbox, pod=FIRST).out
+    stop_pods(sandbox, down)
+    run(sandbox, "drain", "--cancel", "--timeout=30s")
+    assert sandbox.ask(NEW, "GET", "/_up")["status"] == "ok"

@@ -61,6 +61,7 @@ TINY_FAILURES = {
     "the file is not created": (creates_orders, ERROR),
     "the write times out": (writes_orders, Wire((60.0,))),
     "the write fails": (writes_orders, ERROR),
+    "a limit refuses the write": (writes_orders, Response(413, {"error": "document_too_large"})),
     "the write's session expires": (writes_orders, EXPIRED),
 }
 
