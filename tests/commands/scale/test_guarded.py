@@ -115,8 +115,8 @@ def by_hooks(guard, replicas, timeout):
 
 
 class Losses:
-    """A hook that counts requests, and loses the answers with these numbers. The first of these
-    requests has its effect if its number is odd."""
+    """A hook that counts requests, and loses the answers with these numbers. The first of
+    consecutive such requests has its effect if its number is odd."""
 
     def __init__(self, numbers=range(0)):
         self.numbers = numbers
@@ -126,7 +126,7 @@ class Losses:
         self.count += 1
         if self.count not in self.numbers:
             return proceed()
-        if self.count == self.numbers.start and self.count % 2:
+        if self.count - 1 not in self.numbers and self.count % 2:
             proceed()
         return Wire(reset=True)
 
@@ -147,18 +147,21 @@ def moments(case, way, make, kind):
     ("name", "way", "trouble"), pairs(CASES, [by_command, by_hooks], ["lost", "killed"])
 )
 def test_an_answer_is_lost_or_a_killed_run_is_repeated(make_sandbox, name, way, trouble):
-    """For the servers, a kill is the same as losing all further requests."""
+    """For the servers, a kill is the same as losing all further requests.
+
+    Each kill has its own run, while one run loses all the single answers.
+    """
     case = CASES[name]
-    for moment in moments(case, way, make_sandbox, trouble):
-        losses = Losses(range(moment, 10**9 if trouble == "killed" else moment + 1))
-        guard = Guard(sandbox := case.prepare(make_sandbox), losses)
+    chosen = moments(case, way, make_sandbox, trouble)
+    for lost in [range(moment, 10**9) for moment in chosen] if trouble == "killed" else [chosen]:
+        guard = Guard(sandbox := case.prepare(make_sandbox), Losses(lost))
         if trouble == "killed":
             way(guard, case.replicas, "5s")
             guard.hook = None
         ended = way(guard, case.replicas, "30s")
-        assert guard.harmful == [], moment
+        assert guard.harmful == [], lost
         ended.expect(case.code)
-        assert (sandbox.replicas == case.replicas) == (case.code == DONE), moment
+        assert (sandbox.replicas == case.replicas) == (case.code == DONE), lost
         if case.code == DONE:
             assert_data_on(sandbox, case.replicas, case.late_writes)
         sandbox.close()

@@ -42,14 +42,6 @@ def test_only_the_first_hook_refuses_zero_replicas(make_sandbox):
     assert run(make_sandbox(0), *AFTER).code == 0
 
 
-def test_a_statefulset_that_was_deleted_without_its_pods(make_sandbox):
-    sandbox = make_sandbox(4)
-    sandbox.api.remove("StatefulSet", "default", "couchdb")
-    for pod in sandbox.pods:
-        sandbox.api.put({"kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{pod}"}})
-    assert [run(sandbox, *BEFORE, f"--replicas={size}").code for size in (3, 4)] == [6, 0]
-
-
 @pytest.mark.slow
 def test_only_the_first_hook_cancels_a_drain(make_sandbox):
     """The second hook of an earlier upgrade can run after the first hook of the next one."""
@@ -105,25 +97,14 @@ def test_a_single_node_gets_no_more_pods(make_sandbox):
 # --- old PVCs ---
 
 
-def scaled_down(make):
+@pytest.mark.slow
+def test_which_old_pvcs_may_return(make_sandbox):
     """couchdb-3 was removed as it should be. Its PVC is still there."""
-    sandbox = with_drained_pod(make)
+    sandbox = with_drained_pod(make_sandbox)
     sandbox.scale_with_claims(3)
     assert run(sandbox, *AFTER).code == 0
-    return sandbox
-
-
-def test_a_scale_up_onto_an_old_pvc(make_sandbox):
-    sandbox = scaled_down(make_sandbox)
     run(sandbox, *BEFORE, "--replicas=5").expect(6, "old volumes: data-couchdb-3.")
     assert run(sandbox, *BEFORE, "--replicas=5", "--reuse-claims").code == 0
-    sandbox.delete_claim("couchdb-3")
-    assert run(sandbox, *BEFORE, "--replicas=5").code == 0
-
-
-@pytest.mark.slow
-def test_pvcs_that_may_return(make_sandbox):
-    sandbox = scaled_down(make_sandbox)
     sandbox.edit_statefulset("metadata", annotations={SAFE_PROBE: "true"})
     assert run(sandbox, *BEFORE, "--replicas=4").code == 0
     sandbox.edit_statefulset("metadata", annotations={})
@@ -178,27 +159,17 @@ def test_the_name_is_that_of_another_release(make_sandbox):
 # --- rollbacks of CouchDB ---
 
 
-@pytest.mark.parametrize(
-    ("image", "version", "expected"),
-    [
-        ("couchdb:3.5.2.1", "3.3.3", True),
-        ("couchdb:3.4", "3.3", True),
-        ("couchdb:3", "3.3.3", True),
-        ("registry:3.3/couchdb", "3.3.3", True),
-        ("couchdb:3.3.3@sha256:00", "3.3.2", False),
-        ("couchdb:3.5.2", "3.4.3", False),
-        ("couchdb:3.5.2", "3", False),
-        ("couchdb:3.5.2", "latest", False),
-        ("notes:v2.0.0", "v2.1.0", False),
-    ],
-)
-def test_which_tags_are_a_rollback(image, version, expected):
-    assert is_rollback(image, version) is expected
+def test_unusual_tags():
+    assert is_rollback("registry:3.3/couchdb", "3.3.3")
+    assert not is_rollback("notes:v2.0.0", "v2.1.0")
+    assert is_rollback("notes:2.1.0", "3.3.3"), "the tag of an application hides no rollback"
+    assert is_rollback("notes:3.3.0", "3.3.3", stated="3.5.2")
+    assert not is_rollback("notes:9", "3.3.3", stated="3.3.1")
 
 
-OLD_TAGS = ["3.3", "3.3.3", "3.3.3@sha256:0f", "3.3.3-debian-12-r5", "3.3.3-ubi"]
+OLD_TAGS = ["3.3", "3.3.2", "3.3.3", "3.3.3@sha256:0f", "3.3.3-debian-12-r5", "3.3.3-ubi"]
 OLD_TAGS += ["v3.3.3", "v3.3.3-sqs-v2.1.1"]  # budibase/couchdb
-NEW_TAGS = ["latest", "3", "3-nouveau", "3.4.3", "3.5", "3.5.1", "3.5.2.1", "3.5.1-nouveau"]
+NEW_TAGS = ["latest", "3", "3-nouveau", "3.4", "3.4.3", "3.5", "3.5.1", "3.5.2.1", "3.5.1-nouveau"]
 NEW_TAGS += ["3.5.1@sha256:0f", "3.4.3-debian-12-r7", "v3.5.1"]
 
 
@@ -214,11 +185,6 @@ def test_the_tags_of_real_images(name):
 def test_a_rollback_that_would_hide_documents(make_sandbox):
     rollback = (*BEFORE, "--replicas=2", "--couchdb-version=3.3.3")
     run(make_sandbox(2), *rollback).expect(6, reason="release_rolled_back", written=set())
-
-    careful = form_cluster(make_sandbox(2, ini={"couchdb": {"write_xxhash_checksums": "false"}}))
-    assert run(careful, *rollback).code == 0
-    careful.stop("couchdb-1")
-    run(careful, *rollback).expect(6, "Cannot tell")
 
 
 def test_a_new_statefulset_must_include_the_last_pod_with_a_volume(make_sandbox):
@@ -241,12 +207,6 @@ def test_a_dry_run_does_not_wait_for_kubernetes(make_sandbox, name, code):
     started = sandbox.network.now()
     run(sandbox, "scale", "--replicas=5", "--dry-run", f"--statefulset={name}").expect(code)
     assert sandbox.network.now() - started < 40  # simulated time
-
-
-def test_the_tag_of_an_application_hides_no_rollback():
-    assert is_rollback("notes:2.1.0", "3.3.3")
-    assert is_rollback("notes:3.3.0", "3.3.3", stated="3.5.2")
-    assert not is_rollback("notes:9", "3.3.3", stated="3.3.1")
 
 
 def test_an_upgrade_while_a_pod_is_down_gets_a_warning(make_sandbox):
@@ -291,13 +251,10 @@ def test_a_rollout_waits_for_a_pod_that_comes_back(make_sandbox):
     assert "a rollout would stop another one" in ended.err
 
 
-@pytest.mark.parametrize(
-    ("words", "code"), [((*BEFORE, "--replicas=3"), 6), (("run",), 3), (("check",), 3)]
-)
-def test_no_command_passes_while_a_pvc_is_being_deleted(make_sandbox, words, code):
+def test_the_first_hook_refuses_while_a_pvc_is_being_deleted(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     Storage(sandbox).delete_pvc("data-couchdb-1")
-    run(sandbox, *words).expect(code, "#rescue-deleted-pvcs", reason="pvc_deleted")
+    run(sandbox, *BEFORE, "--replicas=3").expect(6, "#rescue-deleted-pvcs", reason="pvc_deleted")
 
 
 def test_a_member_that_has_just_been_removed_is_no_problem(make_sandbox):

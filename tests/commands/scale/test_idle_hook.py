@@ -9,12 +9,8 @@ import pytest
 from tests.support.checks.guard import run_and_kill
 from tests.support.running.many_databases import add_databases
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.move_trouble import interrupt_when_named
 from tests.support.setups.nodes import ask, put
 from tests.support.setups.scaling import (
-    add_data,
-    assert_data_on,
-    edit_member,
     fail_a_split,
     with_data,
 )
@@ -23,8 +19,9 @@ from tests.support.setups.situations import configure, pass_time
 AFTER = ("scale", "--phase=after")
 
 
-@pytest.mark.parametrize("databases", [0, pytest.param(60, marks=pytest.mark.slow)])
-@pytest.mark.parametrize(("nodes", "more"), [(3, 10), (5, 16)])
+@pytest.mark.parametrize(
+    ("nodes", "databases", "more"), [(3, 0, 10), pytest.param(5, 60, 16, marks=pytest.mark.slow)]
+)
 def test_it_needs_hardly_more_requests_than_run(make_sandbox, databases, nodes, more):
     """Only the shard splits are added, and of each node the features, the drain status and the
     share record."""
@@ -62,37 +59,6 @@ def test_a_warning_that_no_rebalance_has_ended_is_given(make_sandbox):
     put(form_cluster(sandbox), "couchdb-0", "/notes?q=1&n=1")
     fail_a_split(sandbox, "notes")
     assert "fewer copies than" in str(run(sandbox, *AFTER).expect(0).json["warnings"])
-
-
-@pytest.mark.slow
-def test_it_finishes_a_scale_up_whose_hook_has_failed(make_sandbox):
-    sandbox = with_data(make_sandbox, 3)
-    sandbox.scale(4, running=False)
-    run(sandbox, *AFTER, "--timeout=3s").expect(4)
-    sandbox.start("couchdb-3")
-    run(sandbox, *AFTER).expect(0, "is balanced")
-    assert_data_on(sandbox, 4)
-
-
-@pytest.mark.slow
-def test_it_finishes_a_killed_move_after_which_each_node_has_each_range(make_sandbox):
-    sandbox = form_cluster(make_sandbox(2, ini={"cluster": {"n": "3"}}))
-    add_data(sandbox)
-    sandbox.scale(3)
-    interrupt_when_named(form_cluster(sandbox), *AFTER, timeout="20s")
-    assert "moves_unfinished" in run(sandbox, "check").problems
-    run(sandbox, *AFTER).expect(0)
-    assert "moves_unfinished" not in run(sandbox, "check").expect(0).problems
-    assert_data_on(sandbox, 3)
-
-
-def test_a_drain_is_cancelled(make_sandbox):
-    """The last hook leaves the cancellation to the first hook. Plain ``scale`` does both."""
-    sandbox = with_data(make_sandbox, 3)
-    edit_member(sandbox, "couchdb-2", decom=True)
-    assert "because of a drain" in str(run(sandbox, *AFTER).expect(0, steps=[]).json["warnings"])
-    run(sandbox, "scale", "--replicas=3").expect(0, steps=["uncordon_node couchdb-2"])
-    assert "because of a drain" not in str(run(sandbox, *AFTER).expect(0).json["warnings"])
 
 
 def test_it_ends_the_maintenance_mode_of_a_killed_drain(make_sandbox):

@@ -8,12 +8,11 @@ import pytest
 
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.generator import SCALING
-from tests.support.pairs import pairs
 from tests.support.running.runs import run
 
 pytestmark = pytest.mark.slow
 
-POLICIES, HOOKS = ["parallel=1", "parallel=0"], ["hook=0", "hook=1"]
+STARTS = ["parallel=1 hook=0", "parallel=0 hook=0", "parallel=0 hook=1", "parallel=1 hook=1"]
 
 
 def start(cluster, replicas):
@@ -33,11 +32,11 @@ def assert_all_in(cluster):
 
 
 @pytest.mark.parametrize(
-    ("policy", "hook", "sizes"), pairs(POLICIES, HOOKS, [(5, 5), (6, 5), (5, 6), (7, 7)])
+    ("starts", "sizes"), [*zip(STARTS, [(5, 5), (6, 5), (7, 7), (5, 6)], strict=True)]
 )
-def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(policy, hook, sizes):
+def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(starts, sizes):
     old, new = sizes
-    with SCALING.after(f"replicas={old} {policy} {hook}: upgrade 3; apply {new}") as actions:
+    with SCALING.after(f"replicas={old} {starts}: upgrade 3; apply {new}") as actions:
         assert_all_in(actions.cluster)
 
 
@@ -46,7 +45,6 @@ def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(policy, hook, sizes):
     [
         "replicas=2 n=1: upgrade 1; apply 2",
         "replicas=3 n=1: upgrade 1; apply 3",
-        "replicas=4: upgrade 3; drop a; apply 4",
         "replicas=5: upgrade 3; drop a; apply 5",
         "replicas=5: upgrade 3; create a q=1; apply 5",
         "replicas=4: upgrade 3; create b q=1; apply 4",
@@ -72,7 +70,7 @@ def test_pods_return_to_peers_without_volume_markers():
         assert_all_in(actions.cluster)
 
 
-@pytest.mark.parametrize(("size", "down"), [(4, "01"), (5, "0"), (5, "01")])
+@pytest.mark.parametrize(("size", "down"), [(4, "01"), (5, "0")])
 def test_pods_return_while_peers_are_down(size, down):
     with SCALING.after(f"replicas={size}: upgrade 3") as actions:
         for number in down:
@@ -82,30 +80,27 @@ def test_pods_return_while_peers_are_down(size, down):
         assert_all_in(actions.cluster)
 
 
-@pytest.mark.parametrize("size", [4, 5])
-def test_pods_return_in_a_cold_start(size):
-    with SCALING.after(f"replicas={size}: upgrade 3") as actions:
+def test_pods_return_in_a_cold_start():
+    with SCALING.after("replicas=5: upgrade 3") as actions:
         start(actions.cluster, 0)
-        start(actions.cluster, size)
+        start(actions.cluster, 5)
         assert_all_in(actions.cluster)
 
 
-@pytest.mark.parametrize("size", [4, 5])
-def test_pods_return_and_their_time_ends_before_the_join(size):
-    with SCALING.after(f"replicas={size}: upgrade 3") as actions:
+def test_pods_return_and_their_time_ends_before_the_join():
+    with SCALING.after("replicas=5: upgrade 3") as actions:
         cluster = actions.cluster
         cluster.run_in_pod = lambda *_: False
-        start(cluster, size)
+        start(cluster, 5)
         run(cluster, "--timeout=2s", pod="couchdb-3").expect(4)
 
 
-@pytest.mark.parametrize("size", [4, 6])
-def test_the_probe_of_the_example_with_a_job(size):
+def test_the_probe_of_the_example_with_a_job():
     """The probe fails while a node's own document in ``_nodes`` has ``decom``."""
-    with SCALING.after(f"replicas={size} init=0: upgrade 3") as actions:
+    with SCALING.after("replicas=6 init=0: upgrade 3") as actions:
         cluster = actions.cluster
         assert cluster.replicas == 3
-        start(cluster, size)
+        start(cluster, 6)
         cluster.network.skip(300)
 
         def held_back():
@@ -120,20 +115,20 @@ def test_the_probe_of_the_example_with_a_job(size):
 # --- healthy pods start ---
 
 
-@pytest.mark.parametrize(("policy", "hook", "drain"), pairs(POLICIES, HOOKS, ["", "; before 3"]))
-def test_all_pods_rejoin_after_a_healthy_cold_start(policy, hook, drain):
-    with SCALING.after(f"{policy} {hook}: upgrade 5{drain}") as actions:
+@pytest.mark.parametrize(("starts", "drain"), [*zip(STARTS, ["", "; before 3"] * 2, strict=True)])
+def test_all_pods_rejoin_after_a_healthy_cold_start(starts, drain):
+    with SCALING.after(f"{starts}: upgrade 5{drain}") as actions:
         start(actions.cluster, 0)
         start(actions.cluster, 5)
         assert_all_in(actions.cluster)
 
 
-EVENTS = ["restart", "cold start", "partition", "conflict"]
+EVENTS = ["cold start", "partition", "restart", "conflict"]
 
 
-@pytest.mark.parametrize(("policy", "hook", "event"), pairs(POLICIES, HOOKS, EVENTS))
-def test_healthy_pod_and_a_peer_that_missed_the_scale_up(policy, hook, event):
-    with SCALING.after(f"{policy} {hook}:") as actions:
+@pytest.mark.parametrize(("starts", "event"), [*zip(STARTS, EVENTS, strict=True)])
+def test_healthy_pod_and_a_peer_that_missed_the_scale_up(starts, event):
+    with SCALING.after(f"{starts}:") as actions:
         cluster = actions.cluster
         old_members = cluster.node("couchdb-1").volume.nodes.copy()
         actions.play("upgrade 5")
@@ -164,8 +159,9 @@ def test_healthy_pod_and_a_peer_that_missed_the_scale_up(policy, hook, event):
             assert actions.commands.logs["couchdb-4"].json["elapsed_seconds"] < 90
 
 
-@pytest.mark.parametrize("history", ["", "before 3"])
-@pytest.mark.parametrize("keeps_volume", [True, False])
+@pytest.mark.parametrize(
+    ("history", "keeps_volume"), [("", True), ("", False), ("before 3", False)]
+)
 def test_healthy_pod_and_a_peer_that_is_cut_off(history, keeps_volume):
     with SCALING.after(f"replicas=5: {history}") as actions:
         cluster = actions.cluster

@@ -170,17 +170,6 @@ def test_a_killed_command_leaves_no_checkpoint_when_it_is_repeated(make_sandbox,
 
 
 @slow
-def test_a_drained_node_stays_a_member_until_all_members_are_available(make_sandbox):
-    sandbox, name = after_a_drain(make_sandbox)
-    sandbox.stop("couchdb-1")
-    run(sandbox, "run", "--timeout=10s").expect(4, "couchdb-1")
-    assert name in sandbox.node(FIRST).members
-    sandbox.start("couchdb-1")
-    run(sandbox, "run").expect(0)
-    assert name not in sandbox.node(FIRST).members | targets(sandbox).keys()
-
-
-@slow
 def test_a_drained_member_does_not_block_the_removal_of_a_dead_pod(make_sandbox):
     """``run`` cannot remove the drained couchdb-4 first, because couchdb-3 never comes back."""
     sandbox = with_data(make_sandbox, 5)
@@ -210,8 +199,7 @@ def test_a_drained_pod_that_returns_during_the_correction_stays_a_member(make_sa
 
 
 @slow
-@pytest.mark.parametrize("failure", ["an error", "a deletion without effect"])
-def test_a_drained_node_stays_a_member_if_a_file_cannot_be_corrected(make_sandbox, failure):
+def test_a_drained_node_stays_a_member_until_all_files_can_be_corrected(make_sandbox):
     sandbox, name = after_a_drain(make_sandbox)
 
     def fail(_pod, request):
@@ -222,8 +210,16 @@ def test_a_drained_node_stays_a_member_if_a_file_cannot_be_corrected(make_sandbo
         return Response(200, {"ok": True}) if request.method == "DELETE" else None
 
     intercept(sandbox, fail)
-    run(sandbox, "run", "--timeout=10s").expect(4, "Failed to remove old node name")
+    for failure in ("an error", "a deletion without effect"):
+        run(sandbox, "run", "--timeout=10s").expect(4, "Failed to remove old node name")
+        assert name in sandbox.node(FIRST).members, failure
+    sandbox.intercept = None
+    sandbox.stop("couchdb-1")
+    run(sandbox, "run", "--timeout=10s").expect(4, "couchdb-1")
     assert name in sandbox.node(FIRST).members
+    sandbox.start("couchdb-1")
+    run(sandbox, "run").expect(0)
+    assert name not in sandbox.node(FIRST).members | targets(sandbox).keys()
 
 
 @slow

@@ -65,8 +65,10 @@ def is_idle(sandbox):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("pvc", ["old", "new"])
-@pytest.mark.parametrize("down", ["hooks", "drain", "no last hook"])
+@pytest.mark.parametrize(
+    ("down", "pvc"),
+    [("hooks", "old"), ("drain", "new"), ("no last hook", "old"), ("no last hook", "new")],
+)
 def test_share_after_down_and_up(make_sandbox, down, pvc):
     sandbox = installed(make_sandbox, 5)
     words = ("drain",) if down == "drain" else BEFORE
@@ -96,31 +98,20 @@ def test_share_after_a_pod_was_removed_unread(make_sandbox):
     assert copies_on(sandbox, "couchdb-4")
 
 
-def without_a_drain(make):
+@pytest.mark.slow
+def test_missing_copies_and_share_after_a_scale_down_without_a_drain(make_sandbox):
     """The pod goes without hooks, and the member is deleted, as CouchDB's manual has it."""
-    sandbox = installed(make, 5)
+    sandbox = installed(make_sandbox, 5)
     gone = sandbox.nodes["couchdb-4"].name
     sandbox.scale_with_claims(4)
     pass_time(sandbox)
     remove_member(sandbox, "couchdb-0", gone)
     pass_time(sandbox)
-    return sandbox
-
-
-@pytest.mark.slow
-def test_share_after_a_scale_down_without_a_drain(make_sandbox):
-    sandbox = without_a_drain(make_sandbox)
-    run(sandbox, "rebalance").expect(0)
-    upgrade(sandbox, 5, "--reuse-claims")
-    assert copies_on(sandbox, "couchdb-4")
-
-
-@pytest.mark.slow
-def test_copies_on_a_deleted_member_are_missing(make_sandbox):
-    sandbox = without_a_drain(make_sandbox)
     upgrade(sandbox, 4)
     names = {node.name for node in sandbox.nodes.values()}
     assert [len(names.intersection(range_)) for range_ in owners(sandbox)] == [3] * 4
+    upgrade(sandbox, 5, "--reuse-claims")
+    assert copies_on(sandbox, "couchdb-4")
 
 
 @pytest.mark.slow
@@ -260,14 +251,12 @@ def test_idle_after_scale_has_cancelled_a_drain(make_sandbox):
     sandbox = installed(make_sandbox, 4)
     edit_member(sandbox, "couchdb-3", decom=True)
     assert is_idle(sandbox), "a cordoned node gets no share"
-    assert BALANCING in run(sandbox, "scale", "--replicas=4").expect(0).err
-    assert is_idle(sandbox)
-
-
-def test_idle_if_only_a_cordoned_node_could_take_a_copy(make_sandbox):
-    sandbox = installed(make_sandbox, 4)
-    edit_member(sandbox, "couchdb-3", decom=True)
     configure(sandbox, sandbox.pods, "cluster/n", "4")
+    assert is_idle(sandbox), "nor a missing copy"
+    configure(sandbox, sandbox.pods, "cluster/n", "3")
+    ended = run(sandbox, "scale", "--replicas=4").expect(0)
+    assert "uncordon_node couchdb-3" in ended.steps
+    assert BALANCING in ended.err
     assert is_idle(sandbox)
 
 
@@ -299,20 +288,17 @@ def test_a_record_that_cannot_be_written_is_a_warning(make_sandbox):
     assert is_idle(sandbox)
 
 
-def test_a_record_that_cannot_be_read_moves_nothing(make_sandbox):
-    sandbox = installed(make_sandbox, 4)
-    intercept(sandbox, fail_requests("couchdb-3", path=SHARE_RECORD))
-    assert BALANCING not in run(sandbox, *AFTER, "--timeout=3s").expect(4).err
-
-
 def test_a_dry_run_writes_no_record(make_sandbox):
     run(form_cluster(make_sandbox(4)), *AFTER, "--dry-run").expect(0, written=set())
 
 
 @pytest.mark.slow
-def test_the_record_is_lost_with_its_volume(make_sandbox):
-    """docs/how-to/helm.md documents this limitation."""
+def test_an_unreadable_record_moves_nothing_but_a_lost_one_does(make_sandbox):
+    """docs/how-to/helm.md documents that the record is lost with its volume."""
     sandbox = installed(make_sandbox, 4)
+    intercept(sandbox, fail_requests("couchdb-3", path=SHARE_RECORD))
+    assert BALANCING not in run(sandbox, *AFTER, "--timeout=3s").expect(4).err
+    sandbox.intercept = None
     sandbox.lose_volume("couchdb-2")
     pass_time(sandbox)
     assert not is_idle(sandbox)

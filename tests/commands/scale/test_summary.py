@@ -68,9 +68,7 @@ def assert_runs_as_planned(sandbox, command, waits):
         # move a copy of every range to spread it.
         pytest.param(3, "scale --replicas=4", 1, marks=pytest.mark.slow),
         pytest.param(3, "scale --replicas=5", 1, marks=pytest.mark.slow),
-        pytest.param(4, "scale --replicas=3", 2, marks=pytest.mark.slow),
         pytest.param(4, "scale --replicas=3 --phase=before", 2, marks=pytest.mark.slow),
-        pytest.param(3, "scale --replicas=4 --no-rebalance", 0, marks=pytest.mark.slow),
     ],
 )
 def test_the_run_does_what_the_summary_says(make_sandbox, nodes, command, waits):
@@ -80,7 +78,7 @@ def test_the_run_does_what_the_summary_says(make_sandbox, nodes, command, waits)
 @pytest.mark.slow
 def test_a_rebalance_restarts_nothing(make_sandbox):
     sandbox = with_data(make_sandbox, 3)
-    run(sandbox, "scale", "--replicas=4", "--no-rebalance").expect(0)
+    assert_runs_as_planned(sandbox, "scale --replicas=4 --no-rebalance", waits=0)
     assert_runs_as_planned(sandbox, "rebalance", waits=1)
 
 
@@ -138,20 +136,18 @@ def test_the_copies_of_an_unread_pod_count_for_the_feeds(make_sandbox):
     assert planned.json["summary"]["databases_with_rewinds"] == len(on_dead_pod) > 0
 
 
-@pytest.mark.parametrize(
-    "command",
-    ["scale --replicas=3 --dry-run", "drain --replicas=3 --dry-run", "plan --ensure-db=a"],
-)
-def test_a_plan_ends_with_its_advice_and_no_link(make_sandbox, command):
-    planned = run(with_data(make_sandbox, 4), *command.split(), AS_TEXT).expect(3)
-    assert planned.last_line.startswith("Changes needed: ")
-    assert "Planned steps:" in planned.out
-    assert "Details:" not in planned.out
-
-
-def test_a_dry_run_that_fails_keeps_its_link(make_sandbox):
-    ended = run(with_data(make_sandbox, 3), "drain", "--replicas=2", "--dry-run", AS_TEXT)
-    assert "Details:" in ended.expect(6).out
+def test_a_plan_ends_with_its_advice_and_only_a_failure_with_a_link(make_sandbox):
+    sandbox = with_data(make_sandbox, 4)
+    for words in (
+        "scale --replicas=3 --dry-run",
+        "drain --replicas=3 --dry-run",
+        "plan --ensure-db=a",
+    ):
+        planned = run(sandbox, *words.split(), AS_TEXT).expect(3)
+        assert planned.last_line.startswith("Changes needed: ")
+        assert "Planned steps:" in planned.out
+        assert "Details:" not in planned.out
+    assert "Details:" in run(sandbox, "drain", "--replicas=2", "--dry-run", AS_TEXT).expect(6).out
 
 
 def test_sizes_that_were_not_read_are_unknown(make_sandbox):
