@@ -114,6 +114,16 @@ def test_a_set_was_scaled_down_before_its_pod_was_drained(make_sandbox):
     assert holders(sandbox) == THREE
 
 
+def test_former_copies_stay_where_their_deletion_would_be_told(make_sandbox):
+    sandbox = grown(make_sandbox)
+    put(sandbox, "couchdb-0", "/_global_changes")
+    ended = run(sandbox, "drain", "--pod", "couchdb-0").expect(0)
+    assert "delete_unused_copies" not in ended.step_kinds
+    assert "couchdb-0" not in str(ask(sandbox, "couchdb-1", "/orders/_shards"))
+    assert {len(there) for there in count_documents(sandbox, "orders").values()} == {4}
+    run(sandbox, "drain", "--pod", "couchdb-0", "--dry-run").expect(0, written=set())
+
+
 def copied_by_hand(sandbox, pod, uuid):
     """Returns the path of a file that somebody has copied to a pod. Both were written to since."""
     name = create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})
