@@ -86,8 +86,7 @@ class Database:
 
 CASES = [
     *((copies, "is_filled") for copies in (1, 3)),
-    *((copies, "is_named") for copies in (1, 2, 4)),
-    *((copies, "is_restarting") for copies in (1, 3, 4)),
+    *itertools.product((1, 2, 3, 4), ("is_named", "is_restarting")),
 ]
 
 
@@ -193,8 +192,28 @@ def test_the_check_objects_if_the_source_always_wins(make_sandbox, monkeypatch):
         run(database.sandbox, *DRAIN)
 
 
+def test_a_local_document_that_lives_only_until_the_restart(make_sandbox):
+    """A client's lock is an example: the old copy receives its creation, but not its deletion."""
+    database, named_at = Database(make_sandbox, 1), list[float]()
+    now = database.sandbox.network.now
+
+    def lock(_pod, _request):
+        if database.is_named and not named_at:
+            named_at.append(now())
+        elif len(named_at) == 1 and now() > named_at[0] + 20:
+            named_at.append(now())
+            database.send("PUT", "_local/lock", {})
+        elif database.is_restarting:
+            database.send("DELETE", "_local/lock?rev=0-1")
+
+    intercept(database.sandbox, lock)
+    run(database.sandbox, *DRAIN).expect(0)
+    assert len(named_at) == 2
+    assert database.send("GET", "_local/lock")["error"] == "not_found"
+
+
 def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox):
-    """The old copy misses the deletion, so the new one looks as if it had missed a write."""
+    """Afterwards, the new copy looks as if it had missed a write."""
     database = Database(make_sandbox, 1)
 
     def lock(_pod, request):

@@ -139,6 +139,7 @@ def copied_by_hand(sandbox, pod, uuid):
 
 
 @pytest.mark.in_ci
+@each_size
 @pytest.mark.parametrize("uuid", ["", "f" * 32])
 def test_a_drain_is_not_safe_while_a_file_has_a_document_of_its_own(make_sandbox, uuid):
     sandbox = grown(make_sandbox)
@@ -266,6 +267,7 @@ def test_a_database_recreated_during_a_drain_is_kept(make_sandbox):
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == 1
 
 
+@each_size
 def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox):
     """That leaves a deleted revision of the map. It does not mean that the database was deleted."""
     sandbox = grown(make_sandbox)
@@ -292,6 +294,7 @@ def test_somebody_edits_a_shard_map_meanwhile_and_takes_it_back(make_sandbox):
     assert ask(sandbox, "couchdb-1", "/more")["doc_count"] == DOCUMENTS
 
 
+@each_size
 def test_finish_a_move_whose_source_is_gone(make_sandbox):
     """The StatefulSet was scaled down before an interrupted drain had ended."""
     sandbox = grown(make_sandbox)
@@ -448,6 +451,7 @@ def test_a_member_learns_slowly_that_a_node_is_emptied(make_sandbox):
     assert ended.step_kinds.count("cordon_node") == 1
 
 
+@each_size
 def test_a_joining_node_brings_the_deletion_of_its_own_users(make_sandbox):
     """``run`` has deleted the new node's empty ``_users``, not that of the cluster."""
     sandbox, shard_map = grown(make_sandbox), {"by_range": {"00000000-ffffffff": ["x@joining"]}}

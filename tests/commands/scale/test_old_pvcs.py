@@ -8,11 +8,12 @@ import pytest
 
 from tests.support.histories.limits import said
 from tests.support.histories.scaling.generator import SCALING
+from tests.support.pairs import pairs
 from tests.support.running.runs import run
 
 pytestmark = pytest.mark.slow
 
-STARTS = ["parallel=1 hook=0", "parallel=0 hook=0", "parallel=0 hook=1", "parallel=1 hook=1"]
+POLICIES, HOOKS = ["parallel=1", "parallel=0"], ["hook=0", "hook=1"]
 
 
 def start(cluster, replicas):
@@ -32,11 +33,11 @@ def assert_all_in(cluster):
 
 
 @pytest.mark.parametrize(
-    ("starts", "sizes"), [*zip(STARTS, [(5, 5), (6, 5), (7, 7), (5, 6)], strict=True)]
+    ("policy", "hook", "sizes"), pairs(POLICIES, HOOKS, [(5, 5), (6, 5), (5, 6), (7, 7)])
 )
-def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(starts, sizes):
+def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(policy, hook, sizes):
     old, new = sizes
-    with SCALING.after(f"replicas={old} {starts}: upgrade 3; apply {new}") as actions:
+    with SCALING.after(f"replicas={old} {policy} {hook}: upgrade 3; apply {new}") as actions:
         assert_all_in(actions.cluster)
 
 
@@ -45,6 +46,7 @@ def test_pods_that_return_on_old_pvcs_rejoin_the_cluster(starts, sizes):
     [
         "replicas=2 n=1: upgrade 1; apply 2",
         "replicas=3 n=1: upgrade 1; apply 3",
+        "replicas=4: upgrade 3; drop a; apply 4",
         "replicas=5: upgrade 3; drop a; apply 5",
         "replicas=5: upgrade 3; create a q=1; apply 5",
         "replicas=4: upgrade 3; create b q=1; apply 4",
@@ -70,7 +72,7 @@ def test_pods_return_to_peers_without_volume_markers():
         assert_all_in(actions.cluster)
 
 
-@pytest.mark.parametrize(("size", "down"), [(4, "01"), (5, "0")])
+@pytest.mark.parametrize(("size", "down"), [(4, "01"), (5, "0"), (5, "01")])
 def test_pods_return_while_peers_are_down(size, down):
     with SCALING.after(f"replicas={size}: upgrade 3") as actions:
         for number in down:
@@ -80,27 +82,30 @@ def test_pods_return_while_peers_are_down(size, down):
         assert_all_in(actions.cluster)
 
 
-def test_pods_return_in_a_cold_start():
-    with SCALING.after("replicas=5: upgrade 3") as actions:
+@pytest.mark.parametrize("size", [4, 5])
+def test_pods_return_in_a_cold_start(size):
+    with SCALING.after(f"replicas={size}: upgrade 3") as actions:
         start(actions.cluster, 0)
-        start(actions.cluster, 5)
+        start(actions.cluster, size)
         assert_all_in(actions.cluster)
 
 
-def test_pods_return_and_their_time_ends_before_the_join():
-    with SCALING.after("replicas=5: upgrade 3") as actions:
+@pytest.mark.parametrize("size", [4, 5])
+def test_pods_return_and_their_time_ends_before_the_join(size):
+    with SCALING.after(f"replicas={size}: upgrade 3") as actions:
         cluster = actions.cluster
         cluster.run_in_pod = lambda *_: False
-        start(cluster, 5)
+        start(cluster, size)
         run(cluster, "--timeout=2s", pod="couchdb-3").expect(4)
 
 
-def test_the_probe_of_the_example_with_a_job():
+@pytest.mark.parametrize("size", [4, 6])
+def test_the_probe_of_the_example_with_a_job(size):
     """The probe fails while a node's own document in ``_nodes`` has ``decom``."""
-    with SCALING.after("replicas=6 init=0: upgrade 3") as actions:
+    with SCALING.after(f"replicas={size} init=0: upgrade 3") as actions:
         cluster = actions.cluster
         assert cluster.replicas == 3
-        start(cluster, 6)
+        start(cluster, size)
         cluster.network.skip(300)
 
         def held_back():
@@ -113,6 +118,8 @@ def test_the_probe_of_the_example_with_a_job():
 
 
 # --- healthy pods start ---
+
+STARTS = ["parallel=1 hook=0", "parallel=0 hook=0", "parallel=0 hook=1", "parallel=1 hook=1"]
 
 
 @pytest.mark.parametrize(("starts", "drain"), [*zip(STARTS, ["", "; before 3"] * 2, strict=True)])
