@@ -1,6 +1,7 @@
 """What the ``volume`` commands have in common: they ask first, and survive being killed."""
 
 import os
+import re
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -125,27 +126,40 @@ def is_change(request):
     return request.path.startswith("/api") and request.is_write and not is_rehearsal
 
 
-def can_matter(request):
-    """Whether anything can differ after a request. Reading from CouchDB changes nothing, whereas
-    each request to Kubernetes lets its controllers act."""
-    return request.path.startswith("/api") or request.is_write
+def new_states(storage):
+    """Returns a test of whether a request has left a state that no earlier one has left.
+
+    Any request to Kubernetes can, because it lets the controllers act.
+    """
+    states = set()
+
+    def is_new(request):
+        if not request.path.startswith("/api"):
+            return request.is_write
+        objects = [*map(storage.sandbox.api.find, ("StatefulSet", "Pod", PVC, PV))]
+        state = re.sub(r"'resourceVersion': '\d+'", "", str([objects, storage.writes]))
+        known = len(states)
+        states.add(state)
+        return len(states) > known
+
+    return is_new
 
 
 @pytest.mark.slow
 @each_case
 @pytest.mark.parametrize(
-    ("counts", "waits"),
+    "waits",
     [
-        pytest.param(is_change, True, id="writes, repeated later", marks=pytest.mark.in_ci),
-        pytest.param(can_matter, False, id="requests, repeated at once"),
+        pytest.param(True, id="writes, repeated later", marks=pytest.mark.in_ci),
+        pytest.param(False, id="requests, repeated at once"),
     ],
 )
-def test_a_killed_command_ends_the_same_way_when_it_is_repeated(make_sandbox, setup, counts, waits):
+def test_a_killed_command_ends_the_same_way_when_it_is_repeated(make_sandbox, setup, waits):
     outcomes = []
     for number in count():
         case = setup(make_sandbox)
         old = case.storage.names(PV)
-        was_killed = is_killed(case, number, counts)
+        was_killed = is_killed(case, number, is_change if waits else new_states(case.storage))
         if waits:
             case.storage.settle()
         if is_over(case, old):  # the pod's own initContainer does the rest
@@ -163,52 +177,38 @@ def test_a_killed_command_ends_the_same_way_when_it_is_repeated(make_sandbox, se
 @pytest.mark.slow
 @pytest.mark.in_ci
 @each_case
-def test_lost_responses_and_failures_change_nothing_in_the_result(make_sandbox, setup):
-    plain, troubled, numbers = setup(make_sandbox), setup(make_sandbox), count()
+def test_a_dry_run_missing_permissions_and_lost_responses_change_nothing(make_sandbox, setup):
+    """``model`` shows the steps, the writes and the outcome of the command without any trouble."""
+    model, case, numbers = setup(make_sandbox), setup(make_sandbox), count()
+    model.storage.writes.clear()
+    done = volume(model.storage, *model.words).expect(0).json["steps"]
+    api, before = case.storage.sandbox.api, ([*case.storage.writes], case.storage.sandbox.replicas)
+
+    api.requests.clear()
+    planned = volume(case.storage, *case.words, "--dry-run").expect(3, "default of context sandbox")
+    assert {request.method for request in api.requests} == {"GET"}
+    kinds = [step["step"] for step in planned.json["steps"]]
+    assert kinds == [step["step"] for step in done][: len(kinds)]
+
+    verbs = {"PATCH": "patch", "POST": "create", "DELETE": "delete"}
+    needed = {tuple(write.partition("/")[0].split()) for write in model.storage.writes}
+    if "--delete" in case.words:  # which then leaves the volumes to their reclaim policy
+        needed.remove(("PATCH", "persistentvolumes"))
+    for method, resource in sorted(needed):
+        api.forbid(verbs[method], resource)
+        volume(case.storage, *case.words).expect(5, f"cannot {verbs[method]} {resource}")
+        api.allow("*", "*")
+    assert len(needed) > 1
+    assert (case.storage.writes, case.storage.sandbox.replicas) == before
 
     def lose_response(_pod, request, proceed):
         answer = proceed()
         is_lost = is_change(request) or (request.path.startswith("/api") and next(numbers) % 9 == 8)
         return Response(503, {}) if is_lost else answer
 
-    troubled.storage.sandbox.intercept = lose_response
-    for case in (plain, troubled):
-        volume(case.storage, *case.words).expect(0)
-    assert outcome(troubled) == outcome(plain)
-
-
-@pytest.mark.slow
-@pytest.mark.in_ci
-@each_case
-def test_a_dry_run_lists_the_steps_and_sends_no_write(make_sandbox, setup):
-    case = setup(make_sandbox)
-    requests = case.storage.sandbox.api.requests
-    requests.clear()
-    planned = volume(case.storage, *case.words, "--dry-run").expect(3, "default of context sandbox")
-    assert {request.method for request in requests} == {"GET"}
-    done = volume(case.storage, *case.words).expect(0).json["steps"]
-    kinds = [step["step"] for step in planned.json["steps"]]
-    assert kinds == [step["step"] for step in done][: len(kinds)]
-
-
-@pytest.mark.slow
-@pytest.mark.in_ci
-@each_case
-def test_each_missing_permission_shows_before_any_change(make_sandbox, setup):
-    model, case = setup(make_sandbox), setup(make_sandbox)
-    model.storage.writes.clear()
-    volume(model.storage, *model.words).expect(0)
-    verbs = {"PATCH": "patch", "POST": "create", "DELETE": "delete"}
-    needed = {tuple(write.partition("/")[0].split()) for write in model.storage.writes}
-    if "--delete" in case.words:  # which then leaves the volumes to their reclaim policy
-        needed.remove(("PATCH", "persistentvolumes"))
-    api, before = case.storage.sandbox.api, ([*case.storage.writes], case.storage.sandbox.replicas)
-    for method, resource in needed:
-        api.forbid(verbs[method], resource)
-        volume(case.storage, *case.words).expect(5, f"cannot {verbs[method]} {resource}")
-        api.allow("*", "*")
-    assert len(needed) > 1
-    assert (case.storage.writes, case.storage.sandbox.replicas) == before
+    case.storage.sandbox.intercept = lose_response
+    volume(case.storage, *case.words).expect(0)
+    assert outcome(case) == outcome(model)
 
 
 @contextmanager

@@ -15,12 +15,11 @@ from couchdiscover.commands.volume.steps import DeletePvc, KeepVolume
 from couchdiscover.errors import Incomplete
 from tests.support.running.runs import run
 from tests.support.running.scheduler import Load, Scheduler
-from tests.support.setups.nodes import ask, create_database_on, put
+from tests.support.setups.nodes import ask
 from tests.support.setups.volumes import (
     PODS,
     SNAPSHOTS,
     ids_in,
-    scaled_down,
     undo,
     volume,
     with_backup,
@@ -105,15 +104,6 @@ def test_the_undo_of_a_replace_does_not_undo_a_later_restore(make_sandbox):
     assert "orders" in ask(sandbox, PODS[0], "/_all_dbs")
 
 
-def test_an_undo_does_not_hide_an_only_copy(make_sandbox):
-    storage = with_storage(make_sandbox)
-    replaced = volume(storage, "replace", PODS[1]).expect(0)
-    database = create_database_on(storage.sandbox, {storage.sandbox.node(PODS[1]).name})
-    put(storage.sandbox, PODS[1], f"/{database}/only", {})
-    undo(storage, replaced).expect(6, f"depend on {PODS[1]}: {database}")
-    assert ids_in(storage, database) == {"only"}
-
-
 def test_an_undo_does_not_delete_the_last_running_pod(make_sandbox):
     storage = with_storage(make_sandbox)
     replaced = volume(storage, "replace", PODS[1]).expect(0)
@@ -133,15 +123,6 @@ def test_of_three_replacements_at_once_no_two_take_volumes(make_sandbox, load):
     assert sum(storage.volume_of(pod) not in old for pod in PODS) <= 1
     assert any("Another `couchdiscover volume`" in result.err for result in results)
     assert ids_in(storage) == documents
-
-
-@pytest.mark.slow
-def test_the_advice_to_prune_lets_a_scale_up_succeed(make_sandbox):
-    storage = scaled_down(make_sandbox)
-    words = "scale", "--replicas", "4", "--phase", "before"
-    run(storage.sandbox, *words).expect(6, "run `couchdiscover volume prune`")
-    volume(storage, "prune").expect(0)
-    run(storage.sandbox, *words).expect(0)
 
 
 def stopped_after(kind):

@@ -31,12 +31,15 @@ def test_a_drained_pvc_is_removed_and_its_volume_is_kept_until_asked(make_sandbo
     old = storage.volume_of("couchdb-3")
     in_use = {f"data-{pod}": "yes: its pod uses it" for pod in PODS}
     assert needs(storage) == {**in_use, SPARE: "no: its pod was drained"}
+    scale_up = "scale", "--replicas", "4", "--phase", "before"
+    run(storage.sandbox, *scale_up).expect(6, "run `couchdiscover volume prune`")
 
     undo_command = f"attach {old} -n default -s couchdb --context sandbox`"
     volume(storage, "prune", "--context", "sandbox").expect(0, "Removed 1 PVC.", undo_command)
 
     assert storage.names(PVC) == [*in_use]
     assert old in storage.disks
+    run(storage.sandbox, *scale_up).expect(0)
     assert needs(storage)[old].startswith("no: kept by prune 20")
     volume(storage, "prune", "--delete").expect(0, "destroy 1 volume")
     assert storage.destroyed == [old]

@@ -176,11 +176,6 @@ def test_a_volume_that_its_pod_has_already_stays(make_sandbox):
     assert len(storage.names(PV)) == 3
 
 
-def test_a_forgotten_snapshot_is_pointed_out(make_sandbox):
-    result = volume(with_backup(make_sandbox), "restore", *SNAPSHOTS[:2]).expect(0, "with 2 pods")
-    assert result.json["warnings"][0].startswith("You have named 2 snapshots for 3 pods.")
-
-
 def test_a_restore_names_the_volumes_that_have_outlived_their_pvcs(make_sandbox):
     storage = with_backup(make_sandbox)
     storage.settle(replicas=0)
@@ -197,10 +192,12 @@ def test_a_restore_names_the_volumes_that_have_outlived_their_pvcs(make_sandbox)
     ("copies", "code", "text"),
     [(3, 0, "restored too few volumes"), (1, 3, "Some data is only on members that have no pod")],
 )
-def test_adopt_notices_too_few_snapshots(make_sandbox, copies, code, text):
+def test_restore_and_adopt_notice_too_few_snapshots(make_sandbox, copies, code, text):
     storage = with_storage(make_sandbox)
     put(storage.sandbox, PODS[0], f"/spread?q=3&n={copies}")
     storage.sandbox.network.skip(60)
-    volume(storage, "restore", *map(storage.snapshot, SNAPSHOTS, PODS[:2])).expect(0)
+    result = volume(storage, "restore", *map(storage.snapshot, SNAPSHOTS, PODS[:2]))
+    warnings = result.expect(0, "with 2 pods").json["warnings"]
+    assert warnings[0].startswith("You have named 2 snapshots for 3 pods.")
     storage.settle(replicas=2)
     assert text in run(storage.sandbox, "adopt").expect(code).err
