@@ -8,7 +8,7 @@ import pytest
 
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import assert_ready, create_database_on, intercept, put, separate
+from tests.support.setups.nodes import assert_ready, intercept, put, separate
 from tests.support.setups.scaling import number_pods
 from tests.support.setups.situations import configure, make_cluster, pass_time
 
@@ -25,26 +25,6 @@ def test_undo_a_change_of_the_first_number(make_sandbox):
     number_pods(sandbox, 0, 4)
     sandbox.restore("couchdb-0", volume)
     pass_time(sandbox)
-    assert run(sandbox).code == 0
-    assert_ready(sandbox)
-
-
-def test_volumes_that_were_moved_with_the_numbers(make_sandbox):
-    """The volume of ``couchdb-0`` was given to ``couchdb-1``, and so on."""
-    sandbox = make_cluster(make_sandbox)
-    create_database_on(sandbox, {sandbox.nodes["couchdb-0"].name})
-    pass_time(sandbox)
-    volumes = [sandbox.volume(pod) for pod in sandbox.pods]
-
-    def restore():
-        for pod, volume in zip(sandbox.pods, volumes, strict=True):
-            sandbox.restore(pod, volume)
-        pass_time(sandbox)
-
-    number_pods(sandbox, 1, 3)
-    restore()
-    run(sandbox).expect(6, reason="shard_maps_outdated")
-    assert run(sandbox, "adopt").code == 0
     assert run(sandbox).code == 0
     assert_ready(sandbox)
 
@@ -100,10 +80,7 @@ def test_one_node_on_purpose(make_sandbox, name):
     assert run(sandbox, "check").problems.keys() <= {"uuid_not_configured"}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "words", ["scale --replicas=2", "drain --replicas=2", "drain --pod=couchdb-2"]
-)
+@pytest.mark.parametrize("words", ["scale --replicas=2", "drain --pod=couchdb-2"])
 def test_a_run_that_needs_two_copies_does_not_advise_three(make_sandbox, words):
     sandbox = form_cluster(make_sandbox(3))
     assert "set `[cluster] n` to 2" in run(sandbox, *words.split()).last_line

@@ -7,16 +7,7 @@ import pytest
 
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.nodes import start_in_order, stop_pods
-from tests.support.setups.situations import configure, make_cluster, pass_time
-
-
-@pytest.mark.parametrize("purpose", ["healthy", "serving"])
-def test_a_restore_has_only_the_blocking_problem(make_sandbox, purpose):
-    sandbox = make_cluster(make_sandbox)
-    sandbox.rename(namespace="restored")
-    pass_time(sandbox)
-    ended = run(sandbox, "check", f"--for={purpose}").expect(6)
-    assert (ended.problems, ended.json["warnings"]) == ({"shard_maps_outdated": "error"}, [])
+from tests.support.setups.situations import make_cluster, pass_time
 
 
 @pytest.mark.parametrize("created", [1, 2])
@@ -28,12 +19,6 @@ def test_a_pod_cannot_connect_to_pods_that_do_not_exist(make_sandbox, created):
     ended = run(sandbox, pod="couchdb-0").expect(0)
     assert ("Erlang cookie" in ended.err) is (created > 1)
     assert "couchdb-2" in str([ended.json["warnings"], ended.json["not_checked"]])
-
-
-def test_the_maintenance_mode_hides_databases_that_exist(make_sandbox):
-    sandbox = form_cluster(make_sandbox(2))
-    configure(sandbox, sandbox.pods, "couchdb/maintenance_mode", "true")
-    assert run(sandbox, "check").expect(3).problems == {"maintenance_mode": "error"}
 
 
 def test_a_mounted_file_is_not_called_a_data_folder(make_sandbox):

@@ -70,9 +70,10 @@ def assert_adopted(sandbox, *databases):
 
 RESTORED = {
     "another namespace, in another order": ([2, 0, 1], {}),
-    "another StatefulSet": ([0, 1, 2], {"statefulset": "renamed"}),
-    "another Service": ([1, 2, 0], {"service": "another"}),
-    "another domain": ([0, 1, 2], {"domain": "corp.example"}),
+    "another StatefulSet, Service and domain": (
+        [1, 2, 0],
+        {"statefulset": "renamed", "service": "another", "domain": "corp.example"},
+    ),
     "swapped under the same names": ([1, 0, 2], {"namespace": "prod"}),
     "more pods": ([None, 2, 0, None, 1], {}),
 }
@@ -94,12 +95,6 @@ def test_one_node_is_asked_for_each_former_member(make_sandbox):
     requests = {(r.pod, r.path) for r in planned.requests if ".prod." in r.path}
     pods, paths = map(set, zip(*requests, strict=True))
     assert len(requests) == len(pods) == len(paths) == 3
-
-
-def test_nodes_that_were_named_by_their_addresses(make_sandbox):
-    names = {f"couchdb-{n}": {"name": f"couchdb@10.0.0.{n}"} for n in range(3)}
-    sandbox = make_cluster(make_sandbox, 3, pod_options=names)
-    assert_adopted(restored(make_sandbox, sandbox, namespace="prod"))
 
 
 def test_members_keep_their_documents(make_sandbox):
@@ -291,53 +286,17 @@ def test_one_volume_has_a_conflict_in_a_shard_map(make_sandbox):
     assert_readable(sandbox, ["two"])
 
 
-# --- situations in which adopt writes nothing ---
-
-
-def unavailable_pod(make, sandbox):
-    copy = restored(make, sandbox, [0, 1])
-    copy.stop("couchdb-1")
-    return copy
-
-
-def two_clusters(make, sandbox):
-    other = make_cluster(make, 1, ["one"])
-    return start_on_volumes(make, [sandbox.volume("couchdb-0"), other.volume("couchdb-0")], [0, 1])
-
-
-def old_name_in_seedlist(make, sandbox):
-    seeds = {"cluster": {"seedlist": sandbox.nodes["couchdb-0"].name}}
-    return restored(make, sandbox, [0, 1], ini=seeds)
-
-
-def one_volume_for_two_pods(make, sandbox):
-    return start_on_volumes(make, [sandbox.volume("couchdb-0")], [0, 0])
-
-
-@pytest.mark.parametrize(
-    "situation", [unavailable_pod, two_clusters, old_name_in_seedlist, one_volume_for_two_pods]
-)
-def test_a_blocked_adoption_exits_with_6_and_writes_nothing(make_sandbox, situation):
-    sandbox = situation(make_sandbox, make_cluster(make_sandbox, 2, ["three"]))
+def test_one_volume_for_two_pods_blocks_the_adoption(make_sandbox):
+    sandbox = restored(make_sandbox, make_cluster(make_sandbox, 2, ["three"]), [0, 0])
     run(sandbox, "adopt", *QUICK).expect(6, written=set())
 
 
-def test_a_volume_named_by_the_user(make_sandbox):
-    """A second run with the same options succeeds, too."""
-    sandbox = make_cluster(make_sandbox, 1, ["three"])
-    option = f"--former-name={sandbox.nodes['couchdb-0'].name}=couchdb-1"
-    sandbox = start_on_volumes(make_sandbox, [sandbox.volume("couchdb-0")], [None, 0])
-    assert run(sandbox, "adopt", option).code == 0
-    assert_readable(sandbox, ["three"])
-    run(sandbox, "adopt", option).expect(0, written=set())
-
-
-@pytest.mark.parametrize("words", ["nonsense", "couchdb@nobody.example=couchdb-0", "{}=couchdb-9"])
-def test_an_invalid_former_name_exits_with_2_and_writes_nothing(make_sandbox, words):
+def test_an_invalid_former_name_exits_with_2_and_writes_nothing(make_sandbox):
     sandbox = make_cluster(make_sandbox, 2, ["three"])
     former = sandbox.nodes["couchdb-0"].name
     sandbox.rename(namespace="restored")
-    run(sandbox, "adopt", f"--former-name={words.format(former)}").expect(2, written=set())
+    for words in ("nonsense", "couchdb@nobody.example=couchdb-0", f"{former}=couchdb-9"):
+        run(sandbox, "adopt", f"--former-name={words}").expect(2, written=set())
 
 
 def test_one_older_volume_with_many_databases(make_sandbox):

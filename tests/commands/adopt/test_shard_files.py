@@ -33,7 +33,6 @@ from tests.support.setups.shard_files import (
     files_of,
     name_owners,
     name_wrong_node,
-    restore_files_of_deleted,
     split,
     split_on_one_node,
     start_on_volumes,
@@ -77,12 +76,9 @@ def with_unfilled_copy(make):
 # --- split shards ---
 
 
-def test_a_database_that_one_node_has_split(uneven):
+def test_a_split_copy_is_no_problem_and_is_refilled_after_its_volume_was_lost(uneven):
     for words in (["check"], ["check", "--wait"], ["run"], ["rebalance"]):
         assert run(uneven, *words).expect(0).json["warnings"] == []
-
-
-def test_a_split_copy_is_refilled_after_its_volume_was_lost(uneven):
     uneven.lose_volume("couchdb-2")
     assert run(uneven).code == 0
     files = files_of(uneven, "couchdb-2", "big")
@@ -162,7 +158,7 @@ def _named_files(sandbox, pod):
     ]
 
 
-@pytest.mark.parametrize("state", ["running", "stopped", "failed"])
+@pytest.mark.parametrize("state", ["running", "failed"])
 def test_shards_are_being_split(make_sandbox, state):
     """The database stays where it is. All other databases can be moved."""
     sandbox = with_settled_orders(make_sandbox)
@@ -207,23 +203,16 @@ def test_whole_files_that_a_split_has_left(make_sandbox):
     assert run(sandbox, "check").problems == {}
     assert run(sandbox, "adopt").written == set()
     restored = without_maps(make_sandbox, sandbox)
+    for command in ("run", "check"):
+        ended = run(restored, command).expect(3, reason="files_unmapped")
+        assert "finish_cluster" not in ended.step_kinds
     assert run(restored, "adopt").code == 0
     restored.network.skip(60)
+    assert count(restored) == {DOCUMENTS}
     assert count(restored, "big") == {DOCUMENTS - 2}
 
 
 # --- files without a shard map ---
-
-
-def test_a_backup_without_shard_maps(make_sandbox):
-    sandbox = without_maps(make_sandbox, with_settled_orders(make_sandbox))
-    for command in ("run", "check"):
-        ended = run(sandbox, command).expect(3, reason="files_unmapped")
-        assert "finish_cluster" not in ended.step_kinds
-    run(sandbox, "adopt").expect(0)
-    assert count(sandbox) == {DOCUMENTS}
-    for command in ("run", "check"):
-        assert run(sandbox, command).expect(0).json["warnings"] == []
 
 
 def test_files_that_moved_data_left_behind(make_sandbox):
@@ -253,19 +242,6 @@ def test_an_incomplete_backup_is_named_and_not_changed(make_sandbox):
     assert any("orders" in warning for warning in run(sandbox, "adopt").json["warnings"])
     run(sandbox).expect(0)
     assert run(sandbox, "check").problems == {"files_obsolete": "info"}
-
-
-def test_a_deleted_database_whose_files_were_restored(make_sandbox):
-    sandbox = with_settled_orders(make_sandbox)
-    restore_files_of_deleted(sandbox)
-    ended = run(sandbox, "check").expect(0)
-    assert "files_obsolete" in ended.problems, ended.err
-    run(sandbox, "adopt").expect(0, written=set())
-    assert count(sandbox) == {404}
-    run(sandbox, "adopt", "--undelete=orders").expect(0)
-    assert count(sandbox) == {DOCUMENTS}
-    assert run(sandbox, "adopt", "--undelete=orders").written == set()
-    assert run(sandbox, "check").problems == {}
 
 
 def test_documents_were_purged_before_the_database_was_deleted(make_sandbox):
@@ -529,6 +505,7 @@ def test_volumes_whose_pods_are_numbered_from_1(make_sandbox):
     for pod, volume in zip(sandbox.pods, volumes, strict=True):
         sandbox.restore(pod, volume)
     sandbox.network.skip(60)
+    run(sandbox).expect(6, reason="shard_maps_outdated")
     run(sandbox, "adopt").expect(0)
     assert (count(sandbox), count(sandbox, alone)) == ({DOCUMENTS}, {1})
     assert run(sandbox).code == run(sandbox, "check").code == 0

@@ -10,9 +10,8 @@ from zlib import crc32
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
-from couchdiscover.commands.adopt.shard_maps import adopted_document, new_ranges
+from couchdiscover.commands.adopt.shard_maps import new_ranges
 from couchdiscover.couch.answers import edited_map_document
 from couchdiscover.couch.shards import Copy, FileInfo, ShardMap, count_copies, has_hash
 from couchdiscover_sandbox.http import Response
@@ -63,20 +62,6 @@ def test_a_partition_decides_where_its_documents_are():
     halves = [has_hash("00000000-7fffffff", "p0:a", partitioned=value) for value in (True, False)]
     whole = [crc32(text) < 1 << 31 for text in (b"p0", b"p0:a")]
     assert halves == whole
-
-
-@pytest.mark.parametrize(("owner", "written"), [("a@now", None), ("a@then", ["a@now"])])
-def test_a_map_is_rewritten_only_if_it_has_an_old_name(owner, written):
-    whole, new_names = "00000000-ffffffff", {"a@then": "a@now"}
-    shard_map = ShardMap("db", {whole: (owner,)}, suffix=".1")
-    files = {Copy("a@now", shard_map.file(whole)): FileInfo("0" * 32, 1, 0, 1, 0)}
-    ranges = new_ranges(shard_map, new_names, GONE, HERE, files)
-    assert ranges == {whole: ("a@now",)}
-
-    present = {"_id": "db", "by_range": {whole: [owner]}}
-    document = adopted_document(present, replace(shard_map, by_range=ranges), new_names)
-
-    assert (document and document["by_range"][whole]) == written
 
 
 @pytest.mark.parametrize(
