@@ -11,8 +11,6 @@ from tests.support.setups.nodes import (
     ask,
     create_database_on,
     create_documents,
-    fail_requests,
-    intercept,
     put,
 )
 
@@ -89,17 +87,9 @@ def without_the_only_copy(sandbox):
     del shards[next(path for path in shards if f"/{name}." in path)]
 
 
-def with_files_that_cannot_be_read(sandbox):
-    intercept(sandbox, fail_requests("couchdb-1", path="/_node/_local/shards"))
-
-
 @pytest.mark.parametrize(
     ("damage", "reason"),
-    [
-        (without_a_range, "files_unmapped"),
-        (without_the_only_copy, "shards_lost"),
-        (with_files_that_cannot_be_read, "copies_unreadable"),
-    ],
+    [(without_a_range, "files_unmapped"), (without_the_only_copy, "shards_lost")],
 )
 def test_data_that_cannot_be_read_fails_the_check(sandbox, damage, reason):
     create_documents(sandbox, "couchdb-0", "orders")

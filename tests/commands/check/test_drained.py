@@ -19,13 +19,20 @@ pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
 REPEAT = "To continue, repeat `couchdiscover drain`"
 
 
-def test_after_a_drain_the_advice_removes_the_pod(make_sandbox):
+def test_a_pod_is_called_drained_while_that_is_confirmed_and_the_advice_removes_it(make_sandbox):
     sandbox = make_cluster(make_sandbox, 4)
     for pod in sandbox.pods:
         put_claim(sandbox, pod)
     documents = stored_documents(sandbox)
-    succeed(sandbox, "drain --replicas=3")
+    assert run(sandbox, "drain", "--replicas=3").expect(0).json["nodes"][3]["status"] == "drained"
+    sandbox.stop("couchdb-1")
+    ended = run(sandbox, "check")
+    assert ended.json["nodes"][3]["status"] == "no copies"
+    assert "Pods are drained" not in ended.out
+    sandbox.start("couchdb-1")
+    pass_time(sandbox)
     ended = advised(sandbox, "check", 0, "run `couchdiscover scale --replicas 3`")
+    assert ended.json["nodes"][3]["status"] == "drained"
     assert REPEAT not in ended.out
     succeed(sandbox, "scale --replicas 3")
     assert "drain_active" not in run(sandbox, "check").problems
@@ -55,16 +62,6 @@ def test_a_pod_is_not_drained_while_only_its_old_file_has_a_document(make_sandbo
     file = next(file for path, file in shards.items() if "/orders." in path)
     file.put(Document.of("late", f"1-{'a' * 32}", {}))
     assert REPEAT in run(sandbox, "check").out
-
-
-def test_a_pod_is_called_drained_only_while_that_can_be_confirmed(make_sandbox):
-    sandbox = make_cluster(make_sandbox, 4)
-    for words in (["drain", "--replicas=3"], ["check"]):
-        assert run(sandbox, *words).expect(0).json["nodes"][3]["status"] == "drained", words
-    sandbox.stop("couchdb-1")
-    ended = run(sandbox, "check")
-    assert ended.json["nodes"][3]["status"] == "no copies"
-    assert "Pods are drained" not in ended.out
 
 
 @pytest.mark.parametrize("has_lost_volume", [False, True])

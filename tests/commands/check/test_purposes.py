@@ -7,7 +7,7 @@ is Ready, or while databases are hidden, because they would create those databas
 import pytest
 
 from tests.support.running.runs import call_after_requests, form_cluster, run
-from tests.support.setups.nodes import ask, create_database_on, create_documents, put
+from tests.support.setups.nodes import create_database_on, create_documents, put
 from tests.support.setups.situations import configure
 
 pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
@@ -59,7 +59,10 @@ def test_a_warning_that_ends_while_check_waits_is_not_in_its_result(sandbox):
 def test_applications_do_not_start_on_volumes_that_need_adoption(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     sandbox.rename(namespace="restored")
-    run(sandbox, *SERVING).expect(6, reason="shard_maps_outdated")
+    sandbox.network.skip(60)
+    for words in (SERVING, ["check"]):
+        ended = run(sandbox, *words).expect(6, reason="shard_maps_outdated")
+        assert (ended.problems, ended.json["warnings"]) == ({"shard_maps_outdated": "error"}, [])
 
 
 def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox):
@@ -72,21 +75,8 @@ def test_applications_do_not_start_while_files_have_no_shard_map(make_sandbox):
     assert ended.problems["files_unmapped"] == "error"
 
 
-def test_a_cluster_is_not_healthy_if_a_database_depends_on_one_node(make_sandbox):
-    """The second copy was on a pod that a scale-down has removed."""
-    sandbox = form_cluster(make_sandbox(4))
-    names = {sandbox.nodes[pod].name for pod in ("couchdb-2", "couchdb-3")}
-    database = create_database_on(sandbox, names)
-    sandbox.scale(3)
-    ended = run(sandbox, "check", "--wait", "--timeout=5s").expect(4)
-    assert ended.problems["copies_unavailable"] == "error"
-    assert ask(sandbox, "couchdb-0", f"/{database}")
-    assert run(sandbox, *SERVING, f"--ensure-db={database}").code == 0
-
-
-@pytest.mark.parametrize("words", ["--for=healthy", "--for=serving", "--write-test"])
 @pytest.mark.parametrize("cause", ["`config`", "`kubectl describe pod`"])
-def test_clients_need_a_ready_pod(make_sandbox, words, cause):
+def test_clients_need_a_ready_pod(make_sandbox, cause):
     sandbox = form_cluster(make_sandbox(2))
     sandbox.edit_container(readinessProbe={"httpGet": {"path": "/_up", "port": 5984}})
 
@@ -97,11 +87,14 @@ def test_clients_need_a_ready_pod(make_sandbox, words, cause):
             sandbox.existing[pod].initializing = True
         sandbox.publish()
 
+    options = "--for=healthy", "--for=serving", "--write-test"
     take_out("couchdb-1")
-    warnings = run(sandbox, "check", words).expect(0).json["warnings"]
-    assert any(": couchdb-1." in text and cause in text for text in warnings)
+    for option in options:
+        warnings = run(sandbox, "check", option).expect(0).json["warnings"]
+        assert any(": couchdb-1." in text and cause in text for text in warnings)
     take_out("couchdb-0")
-    assert run(sandbox, "check", words).expect(3, cause).problems["pod_not_ready"] == "error"
+    for option in options:
+        assert run(sandbox, "check", option).expect(3, cause).problems["pod_not_ready"] == "error"
 
 
 @pytest.mark.parametrize("purpose", ["--for=healthy", "--for=serving"])

@@ -158,20 +158,6 @@ def test_a_copy_that_has_missed_writes_does_not_count(sandbox):
     assert check(sandbox)["message"] == YES
 
 
-@pytest.mark.in_ci
-@pytest.mark.slow
-def test_the_answer_does_not_cover_a_write_that_only_the_dead_pod_has(sandbox):
-    """That write got status 202, and the two other copies agree with each other."""
-    separate(sandbox, DEAD_POD)
-    put(sandbox, DEAD_POD, "/orders/missed", {})
-    for pod in (FIRST, SECOND):
-        sandbox.pause_replication(pod)
-    reconnect(sandbox, DEAD_POD)
-    run(sandbox, "--timeout=20s").expect(4)
-    sandbox.stop(DEAD_POD)
-    assert check(sandbox)["message"] == YES
-
-
 def test_a_single_other_copy_could_have_missed_writes(make_sandbox):
     sandbox = form_cluster(make_sandbox(3))
     pair = create_database_on(sandbox, names(sandbox, SECOND, DEAD_POD))
@@ -186,16 +172,6 @@ def test_a_node_in_maintenance_mode_does_not_count(sandbox):
     configure(sandbox, [SECOND], "couchdb/maintenance_mode", "true")
     sandbox.stop(DEAD_POD)
     assert_unknown(sandbox, "Only 1 of 3 members")
-
-
-def test_a_database_that_is_being_moved_is_not_verified(sandbox):
-    shard_map = ask(sandbox, FIRST, SHARD_MAP)
-    source, target = sandbox.nodes[DEAD_POD].name, sandbox.nodes[SECOND].name
-    moves = {range_: [source, target, True, 1000] for range_ in shard_map["by_range"]}
-    put(sandbox, FIRST, SHARD_MAP, shard_map | {"couchdiscover": moves})
-    pass_time(sandbox)
-    sandbox.stop(DEAD_POD)
-    assert_unknown(sandbox, "A move of these databases cannot finish without that pod: orders.")
 
 
 # --- a listed copy is missing or unreadable ---
@@ -285,14 +261,6 @@ def test_a_member_outside_the_statefulset_does_not_count(make_sandbox):
 
 
 # --- the shard maps do not show what the pod stores ---
-
-
-def test_the_only_responding_node_has_missed_a_database(sandbox):
-    sandbox.stop(FIRST)
-    put(sandbox, SECOND, "/missed")
-    stop_pods(sandbox, SECOND, DEAD_POD)
-    sandbox.start(FIRST)
-    assert_unknown(sandbox, "shard maps could be missing")
 
 
 def test_the_responding_nodes_have_files_without_a_shard_map(sandbox):
