@@ -80,6 +80,7 @@ wait $importing
 start_node
 start kubectl proxy
 start python3 "$here/policies.py" "$STATE"
+start python3 "$here/shares.py"
 for name in node "${WORKERS[@]}"; do await kubectl wait --for condition=Ready "node/$name"; done
 kubectl taint node node node-role.kubernetes.io/control-plane:NoSchedule >/dev/null
 kubectl apply --filename "$here/addons.yaml" >/dev/null
