@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from couchdiscover.commands.move.apply import copies, file_settings, links
+from couchdiscover.commands.move.apply import copies, file_settings, fills, links
 from couchdiscover.commands.move.old_files import FILL_MARKER
 from couchdiscover_sandbox.couchdb.documents import Document, Revision
 from couchdiscover_sandbox.http import Response, Wire
@@ -116,9 +116,8 @@ def test_writes_during_the_restart_outlast_a_killed_run(make_sandbox, copies):
     assert database.send("GET", "_local/deleted")["error"] == "not_found"
 
 
-@pytest.mark.parametrize(
-    ("phase", "limit"), [("is_filled", 200), ("is_named", 200), ("is_named", 7000)]
-)
+@pytest.mark.parametrize("phase", ["is_filled", "is_named"])
+@pytest.mark.parametrize("limit", [200, 7000])
 def test_a_second_change_of_the_purge_limit(make_sandbox, phase, limit):
     database = Database(make_sandbox, 1)
     set_limit = partial(database.send, "PUT", "_purged_infos_limit")
@@ -153,7 +152,8 @@ def test_an_unconfirmed_purge_limit_is_set_again(make_sandbox):
 PURGED = "Documents were purged while these databases moved"
 
 
-@pytest.mark.parametrize(("phase", "is_killed"), [("is_named", True), ("is_restarting", False)])
+@pytest.mark.parametrize("phase", ["is_named", "is_restarting"])
+@pytest.mark.parametrize("is_killed", [False, True])
 def test_a_purge_during_a_move_gets_a_warning(make_sandbox, phase, is_killed):
     """Real nodes can undo it. The shard map tells a later run which purges are new."""
     database = Database(make_sandbox, 1)
@@ -275,13 +275,13 @@ def test_dropping_copies_keeps_the_newest_local_document(make_sandbox):
     assert "differ in local documents" not in ended.err
 
 
+@pytest.mark.parametrize("absent", [FIRST, "couchdb-2"])
 @pytest.mark.parametrize(
-    ("absent", "method", "path", "body"),
+    ("method", "path", "body"),
     [
-        (FIRST, "DELETE", "_local/c?rev=0-1", None),
-        ("couchdb-2", "DELETE", "_local/c?rev=0-1", None),
-        (FIRST, "PUT", "_local/c", {"at": 2}),
-        ("couchdb-2", "PUT", "_revs_limit", 7),
+        ("DELETE", "_local/c?rev=0-1", None),
+        ("PUT", "_local/c", {"at": 2}),
+        ("PUT", "_revs_limit", 7),
     ],
 )
 def test_dropping_copies_warns_if_no_revision_decides(make_sandbox, absent, method, path, body):
@@ -337,14 +337,18 @@ def is_waiting(database):
     return is_due
 
 
-def test_a_busy_document_stays_deleted(make_sandbox, monkeypatch):
+@pytest.mark.parametrize("is_replaced", [True, False])
+def test_a_busy_document_stays_deleted(make_sandbox, monkeypatch, is_replaced):
     database = with_index_wait(make_sandbox, monkeypatch)
-    sandbox = database.sandbox
-    done = act_once(sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
-    ended = run(sandbox, *DRAIN).expect(0)
-    assert done
-    assert not [one for one in ended.requests if one.path.endswith("/_purge")]
-    assert database.send("GET", "d1")["reason"] == "deleted"
+    act_once(database.sandbox, is_waiting(database), lambda: delete_after_many_updates(database))
+    if is_replaced:
+        ended = run(database.sandbox, *DRAIN).expect(0)
+        assert not [one for one in ended.requests if one.path.endswith("/_purge")]
+        assert database.send("GET", "d1")["reason"] == "deleted"
+    else:
+        monkeypatch.setattr(fills, "replace_outdated", lambda *_: None)
+        with pytest.raises(AssertionError, match=r"d1 is \{\}, but None was acknowledged"):
+            run(database.sandbox, *DRAIN)
 
 
 @pytest.mark.parametrize(("refusals", "code"), [(1, 0), (100, 3)])

@@ -15,6 +15,7 @@ from tests.support.histories.limits import said
 from tests.support.histories.scaling.actions import OLD_FILE
 from tests.support.histories.scaling.generator import SCALING
 from tests.support.histories.scaling.ledger import COUNTER, REVS_LIMIT
+from tests.support.pairs import pairs
 from tests.support.running.runs import run
 from tests.support.setups.move_trouble import answer_with
 from tests.support.setups.scaling import add_late_writes, assert_data_on, with_data
@@ -60,7 +61,7 @@ def drain_again(actions):
 # --- late writes ---
 
 
-@pytest.mark.parametrize(("replicas", "also_to"), [(4, 0), (5, 1), (4, 2)])
+@pytest.mark.parametrize(("replicas", "also_to"), [(4, 0), (5, 0), (5, 1), (4, 2)])
 def test_a_write_in_the_last_moment_is_saved(replicas, also_to, monkeypatch):
     """The write arrives right before the search for late writes.
 
@@ -148,24 +149,13 @@ def test_nothing_returns_if_a_range_was_only_on_drained_pods(forget, large):
         assert drain_again(actions) == 0
 
 
-@pytest.mark.parametrize(
-    ("forget", "n", "lost"),
-    [("purge a", 2, 0), ("purge a", 3, 1), ("wear a", 2, 1), ("wear a", 3, 2)],
-)
+@pytest.mark.parametrize(("forget", "n", "lost"), pairs(FORGETTING, [2, 3], "012"))
 def test_nothing_returns_after_a_volume_is_lost(forget, n, lost):
     with SCALING.after(f"n={n} {TWICE_MOVED}; lose {lost}; wait; {forget}") as actions:
         drain_again(actions)
 
 
-@pytest.mark.parametrize(
-    ("forget", "n", "drain"),
-    [
-        ("purge a", 1, "wait"),
-        ("purge a", 2, "before 3"),
-        ("wear a", 2, "wait"),
-        ("wear a", 3, "before 3"),
-    ],
-)
+@pytest.mark.parametrize(("forget", "n", "drain"), pairs(FORGETTING, "123", ["wait", "before 3"]))
 def test_nothing_returns_from_the_files_of_a_scale_up(forget, n, drain):
     history = f"create a q=8; upgrade 4; add a; upgrade 7; {drain}; {forget}"
     with SCALING.after(f"large=1 n={n}: {history}") as actions:
@@ -189,8 +179,9 @@ def test_a_late_write_is_saved_and_then_deleted(forget):
         assert drain_again(actions) == 6
 
 
-def test_clients_edit_one_document_all_the_time():
-    with SCALING.after("replicas=6 busy=1 slow=1: before 3") as actions:
+@pytest.mark.parametrize("replicas", [4, 6])
+def test_clients_edit_one_document_all_the_time(replicas):
+    with SCALING.after(f"replicas={replicas} busy=1 slow=1: before 3") as actions:
         assert actions.last.code == 0
         assert mapped(actions, COUNTER)[0].docs[COUNTER].winner.position > 2 * REVS_LIMIT
         assert drain_again(actions) == 0

@@ -119,23 +119,21 @@ def test_the_probe_of_the_example_with_a_job(size):
 
 # --- healthy pods start ---
 
-STARTS = ["parallel=1 hook=0", "parallel=0 hook=0", "parallel=0 hook=1", "parallel=1 hook=1"]
 
-
-@pytest.mark.parametrize(("starts", "drain"), [*zip(STARTS, ["", "; before 3"] * 2, strict=True)])
-def test_all_pods_rejoin_after_a_healthy_cold_start(starts, drain):
-    with SCALING.after(f"{starts}: upgrade 5{drain}") as actions:
+@pytest.mark.parametrize(("policy", "hook", "drain"), pairs(POLICIES, HOOKS, ["", "; before 3"]))
+def test_all_pods_rejoin_after_a_healthy_cold_start(policy, hook, drain):
+    with SCALING.after(f"{policy} {hook}: upgrade 5{drain}") as actions:
         start(actions.cluster, 0)
         start(actions.cluster, 5)
         assert_all_in(actions.cluster)
 
 
-EVENTS = ["cold start", "partition", "restart", "conflict"]
+EVENTS = ["restart", "cold start", "partition", "conflict"]
 
 
-@pytest.mark.parametrize(("starts", "event"), [*zip(STARTS, EVENTS, strict=True)])
-def test_healthy_pod_and_a_peer_that_missed_the_scale_up(starts, event):
-    with SCALING.after(f"{starts}:") as actions:
+@pytest.mark.parametrize(("policy", "hook", "event"), pairs(POLICIES, HOOKS, EVENTS))
+def test_healthy_pod_and_a_peer_that_missed_the_scale_up(policy, hook, event):
+    with SCALING.after(f"{policy} {hook}:") as actions:
         cluster = actions.cluster
         old_members = cluster.node("couchdb-1").volume.nodes.copy()
         actions.play("upgrade 5")
@@ -166,9 +164,8 @@ def test_healthy_pod_and_a_peer_that_missed_the_scale_up(starts, event):
             assert actions.commands.logs["couchdb-4"].json["elapsed_seconds"] < 90
 
 
-@pytest.mark.parametrize(
-    ("history", "keeps_volume"), [("", True), ("", False), ("before 3", False)]
-)
+@pytest.mark.parametrize("history", ["", "before 3"])
+@pytest.mark.parametrize("keeps_volume", [True, False])
 def test_healthy_pod_and_a_peer_that_is_cut_off(history, keeps_volume):
     with SCALING.after(f"replicas=5: {history}") as actions:
         cluster = actions.cluster

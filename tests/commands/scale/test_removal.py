@@ -203,6 +203,37 @@ def test_the_option_does_not_skip_the_drain_of_a_running_member(make_sandbox):
 
 
 @pytest.mark.slow
+def test_a_member_with_data_is_gone_for_good(make_sandbox):
+    sandbox = with_data(make_sandbox, 4)
+    stop_pods(sandbox, "couchdb-3")
+    ended = run(sandbox, "scale", "--replicas=3", UNREAD).expect(0)
+    assert "delete" not in ended.last_line
+    assert "lose their copies on these pods: couchdb-3" in str(ended.json["warnings"])
+    assert run(sandbox, "rebalance").code == 0
+    assert_data_on(sandbox, 3)
+
+
+@pytest.mark.slow
+def test_the_option_gives_up_no_range_that_a_database_needs(make_sandbox):
+    sandbox = with_data(make_sandbox, 4)
+    put(sandbox, "couchdb-0", "/single?n=1&q=4")
+    stop_pods(sandbox, "couchdb-3")
+    run(sandbox, *BEFORE, UNREAD, "--timeout=20s").expect(3, "single")
+    ask(sandbox, "couchdb-0", "/single", "DELETE")
+    run(sandbox, *BEFORE, UNREAD).expect(0)
+
+
+@pytest.mark.slow
+def test_one_pod_has_data_and_one_never_started(make_sandbox):
+    sandbox = with_data(make_sandbox, 4)
+    add_pending_pods(sandbox, 5)
+    assert "unused PVCs: data-couchdb-3." in run(sandbox, *BEFORE).last_line
+    sandbox.scale(3)
+    assert run(sandbox, *AFTER).code == 0
+    assert_data_on(sandbox, 3)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("then", "code"), [("answers", 6), ("stops", 4)])
 def test_a_pod_starts_during_the_drain_and_gets_a_database(make_sandbox, then, code):
     sandbox = with_data(make_sandbox, 4)
@@ -225,7 +256,6 @@ def test_shard_maps_name_a_member_that_could_not_be_scheduled(make_sandbox):
     """couchdb-3 has started with a seed list that ends with couchdb-4. Then clients have created a
     database."""
     sandbox = form_cluster(make_sandbox(4))
-    put_claim(sandbox, "couchdb-3")
     add_pending_pods(sandbox, 6)
     name = sandbox.nodes["couchdb-4"].name
     put(sandbox, "couchdb-0", f"/_node/_local/_nodes/{name}", {})
@@ -233,7 +263,7 @@ def test_shard_maps_name_a_member_that_could_not_be_scheduled(make_sandbox):
     add_data(sandbox)
     assert name in str(ask(sandbox, "couchdb-0", "/orders/_shards"))
     assert "copy_shards" in run(sandbox, *BEFORE, "--dry-run").step_kinds
-    run(sandbox, *BEFORE).expect(0, "unused PVCs: data-couchdb-3.")
+    assert run(sandbox, *BEFORE).code == 0
     sandbox.scale(3)
     assert run(sandbox, *AFTER).code == 0
     assert_data_on(sandbox, 3)
