@@ -132,7 +132,7 @@ def test_another_try_is_advised_only_if_it_can_help(make_sandbox, command, path,
         return Response(status, {"error": "refused", "reason": "always"}) if is_meant else None
 
     intercept(sandbox, reject)
-    message = run(sandbox, *command.split(), "--timeout=60s").expect(4).json["message"]
+    message = run(sandbox, *command.split(), "--timeout=15s").expect(4).json["message"]
     assert f"returned {status} refused: always" in message
     assert message.endswith(TRY_AGAIN if status == 500 else CORRECT_FIRST)
 

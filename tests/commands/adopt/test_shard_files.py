@@ -456,8 +456,10 @@ def test_documents_were_purged_after_a_split(make_sandbox):
 def test_thousands_of_old_files(make_sandbox):
     """``rebalance`` leaves them until the nodes were restarted. ``run`` reads only some of them."""
     sandbox, name = with_unfilled_copy(make_sandbox)
+    for number in range(20):
+        put(sandbox, "couchdb-0", f"/orders{number}?q=1")
     for number in range(3000):
-        path = f"shards/{WHOLE}/orders.{number:010}"
+        path = f"shards/{WHOLE}/orders{number % 20}.{number:010}"
         sandbox.node(sandbox.pods[number % 3]).volume.shards[path] = File()
     assert len(run(sandbox).requests) < 2000
     run(sandbox, "check").expect(3, reason="files_unmapped")

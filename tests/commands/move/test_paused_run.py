@@ -175,7 +175,8 @@ def test_a_drain_that_cannot_renew_its_lease_only_returns_the_pod_to_the_service
 
     monkeypatch.setattr(Connection, "send", send_and_pause)
     intercept(sandbox, fail_renewals)
-    ended = run(sandbox, "drain", "--replicas=3").expect(4)
+    ended = run(sandbox, "drain", "--replicas=3", "--timeout=120s").expect(4)
+    assert now() > resumed_at + LEASE_SECONDS
     assert [path for path in later_writes if "maintenance" not in path] == []
     assert sandbox.node("couchdb-3").maintenance != "nolb"
     assert "Restarted" not in ended.err
