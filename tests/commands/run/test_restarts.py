@@ -107,6 +107,24 @@ def test_permissions_without_a_majority_are_left_alone(make_sandbox):
     assert "correct_security" not in ended.step_kinds
 
 
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize("has_the_change", [True, False])
+def test_a_refilled_copy_votes_only_with_permissions_from_a_client(make_sandbox, has_the_change):
+    """Only the copy that is being refilled can give the new permissions a majority."""
+    sandbox = after_an_outage(make_sandbox)
+    start_like_the_chart(sandbox, SECOND, empty=True)
+    sandbox.network.skip(60)
+    if has_the_change:
+        put(sandbox, FIRST, "/orders/_security", ANN_ONLY)
+    start_like_the_chart(sandbox, POD)
+    ended = run(sandbox, pod=POD).expect(0)
+    assert ("correct_security" in ended.step_kinds) is has_the_change
+    assert ("different permissions: orders" in str(ended.json["warnings"])) is not has_the_change
+    assert file_on(sandbox, FIRST).settings["_security"] == ANN_ONLY
+    assert (file_on(sandbox, POD).settings.get("_security") == ANN_ONLY) is has_the_change
+
+
 def test_permissions_that_change_while_we_correct_them(make_sandbox):
     sandbox, newest = after_an_outage(make_sandbox), {"members": {"names": ["bob"]}}
     start_like_the_chart(sandbox, POD)
