@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
+from couchdiscover.net.workers import batches
 from tests.support.running.runs import form_cluster, start
 from tests.support.setups.large_database import SAVE_SECONDS, VIEW, document, pending_changes, store
 from tests.support.setups.nodes import ask, put
@@ -42,8 +43,9 @@ def create(sandbox, name):
         return {"_id": f"_design/d{number}", "views": {"all": {"map": function}}}
 
     put(sandbox, FIRST, f"/{name}?q=2")
-    for documents in ([{}] * data.documents, [*map(design, range(data.designs))]):
-        ask(sandbox, FIRST, f"/{name}/_bulk_docs?w=3", "POST", {"docs": documents})
+    # On a busy machine, one request with all documents would exceed CouchDB's own timeout.
+    for documents in (*batches([{}] * data.documents, 1000), [*map(design, range(data.designs))]):
+        ask(sandbox, FIRST, f"/{name}/_bulk_docs?w=3", "POST", {"docs": [*documents]})
 
 
 def test_the_audit_notices_a_node_without_indexes(real_sandbox):
@@ -58,7 +60,7 @@ def test_the_audit_notices_a_node_without_indexes(real_sandbox):
 
 @pytest.mark.moves
 def test_a_refill_and_a_move_leave_nothing_unindexed(real_sandbox):
-    sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
+    sandbox = form_cluster(real_sandbox(3))
     names = sorted(DATABASES)
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(partial(create, sandbox), names))
