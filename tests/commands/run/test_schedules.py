@@ -50,7 +50,7 @@ def nothing_for_peers(observation, difference):
 
 NEEDED_RULES = {
     # what replaces the rule, the fault that follows, and a seed that has shown it
-    "the second look": (SecondLook, "review", lambda _, verdict: verdict, "warning", 38),
+    "the second look": (SecondLook, "review", lambda _, verdict: verdict, "warning", 83),
     "settings for peers": (plan, "_allowed_part", nothing_for_peers, "the last check", 592),
     "the creation lock": (CreationLock, "take", lambda _: True, "finished twice", 2),
 }

@@ -194,7 +194,8 @@ def test_share_after_a_failed_hook(make_sandbox, path, written):
     sandbox = installed(make_sandbox, 3)
     sandbox.scale(5)
     refuse_writes(form_cluster(sandbox), path, after=written)
-    run(sandbox, *AFTER, "--timeout=90s").expect(0 if path == SHARE_RECORD else 4)
+    code, timeout = (0, "90s") if path == SHARE_RECORD else (4, "20s")
+    run(sandbox, *AFTER, f"--timeout={timeout}").expect(code)
     sandbox.intercept = None
     pass_time(sandbox)
     put(sandbox, "couchdb-0", "/later")

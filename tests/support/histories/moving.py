@@ -222,6 +222,7 @@ class Database:
             clients.add(kind, count)
         clients.add_conflicts(clients.live("merged"))
         self.wait_for_checkpoints()
+        self.files()  # takes the samples from before the first purges
         if self.has_purges:
             clients.purge_conflicts(20)
             early = batches(clients.live("purged")[: q * PURGED_EARLY], 40)
@@ -231,7 +232,6 @@ class Database:
             clients.purge_conflicts(0)
             self.wait_for_checkpoints()
         self._read_views("by")
-        self.files()  # for a first sample
         for pod, path in self._copies()[1:] if self.has_purges else ():
             ask(sandbox, pod, f"{path}/_compact", "POST", {})  # it now remembers fewer purges
 
@@ -265,7 +265,8 @@ class Database:
 
     def wait_for_checkpoints(self) -> None:
         """Waits until the copies are right, and have replicated to each other."""
-        assert self._lasting_wrong_revisions(SETTLING_SECONDS) == []
+        faults = self._lasting_wrong_revisions(SETTLING_SECONDS)
+        assert not faults, faults
         self.wait_for_replication()
 
     def wait_for_replication(self) -> None:
