@@ -65,7 +65,7 @@ LOGGED_AT = re.compile(r"^\d{4}-\d\d-\d\dT\S+", re.MULTILINE)
 
 @dataclass(frozen=True)
 class Results(Generic[Result]):
-    """The results of all turns. ``other`` are those of CouchDB alone, if it has taken turns."""
+    """The measurements with couchdiscover (``this``), and any with CouchDB alone (``other``)."""
 
     this: Sequence[Result]
     other: Sequence[Result] = ()

@@ -36,7 +36,7 @@ def pytest_collection_modifyitems(items):
 
 def pytest_runtest_setup(item):
     if step := item.parent.stash.get(FAILED_STEP, None):
-        pytest.skip(f"the journey has ended at {step}")
+        pytest.skip(f"needs an earlier step of this journey, which has failed: {step}")
 
 
 @pytest.hookimpl(wrapper=True)

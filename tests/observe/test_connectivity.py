@@ -49,7 +49,7 @@ def test_connecting_to_a_member_without_a_pod(answer, errors):
 
 @cases(
     ("a Job tries all connections", None, [{name(1)}, {name(0)}, {name(1)}]),
-    ("a pod tries only those of its node", 0, [{name(1)}, {name(0)}, set()]),
+    ("a pod tries only its own node's connections", 0, [{name(1)}, {name(0)}, set()]),
 )
 def test_which_connections_are_tried(own_pod, tried):
     """couchdb-1 has no connection."""

@@ -295,8 +295,8 @@ def test_an_invalid_former_name_exits_with_2_and_writes_nothing(make_sandbox):
     sandbox = make_cluster(make_sandbox, 2, ["three"])
     former = sandbox.nodes["couchdb-0"].name
     sandbox.rename(namespace="restored")
-    for words in ("nonsense", "couchdb@nobody.example=couchdb-0", f"{former}=couchdb-9"):
-        run(sandbox, "adopt", f"--former-name={words}").expect(2, written=set())
+    for invalid in ("nonsense", "couchdb@nobody.example=couchdb-0", f"{former}=couchdb-9"):
+        run(sandbox, "adopt", f"--former-name={invalid}").expect(2, written=set())
 
 
 def test_one_older_volume_with_many_databases(make_sandbox):

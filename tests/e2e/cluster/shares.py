@@ -15,10 +15,10 @@ ONE_THREAD = 1024
 
 
 def equalize(cgroup: Path) -> int:
-    """Weights each cgroup below this one by its number of containers, and returns their sum."""
+    """Weights each cgroup below this one by its number of containers, and returns the total."""
     total = 0
     with suppress(OSError):  # a pod has just ended
-        for child in [Path(each) for each in os.scandir(cgroup) if each.is_dir()]:
+        for child in [Path(entry) for entry in os.scandir(cgroup) if entry.is_dir()]:
             weight = equalize(child) or ONE_THREAD
             (child / "cpu.shares").write_text(str(weight))
             total += weight

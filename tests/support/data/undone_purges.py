@@ -25,7 +25,8 @@ def has_undone_purge(sent: float, copies: Iterable[tuple[Sequence[Sample], int]]
     """Whether each copy that is older than a purge has stored the document again while it still
     remembered that purge.
 
-    ``sent`` is the moment of the purge. Each copy has its samples, and the document's sequence.
+    ``sent`` is the moment of the purge. Each copy is given as its samples, and the update
+    sequence at which it has last stored the document.
     """
     verdicts = []
     for samples, seq in copies:
