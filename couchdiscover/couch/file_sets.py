@@ -50,7 +50,7 @@ class FileSet(MutableSet[ShardFile]):
     """
 
     def __init__(self, files: Iterable[ShardFile] = ()) -> None:
-        self._by_range = dict[str, BitMap]()
+        self._by_range: dict[str, BitMap] = {}
         self.update(files)
 
     @classmethod
@@ -154,7 +154,7 @@ class FileSet(MutableSet[ShardFile]):
 
     def update(self, files: Iterable[ShardFile]) -> None:
         """Adds files."""
-        if isinstance(files, FileSet):
+        if type(files) is FileSet:  # `isinstance` is slow for an abstract base class
             for range_, numbers in files._by_range.items():
                 self._writable_numbers(range_).update(numbers)
         else:
@@ -175,13 +175,13 @@ class FileSet(MutableSet[ShardFile]):
 
     def difference(self, *others: Iterable[ShardFile]) -> "FileSet":
         """Returns the files of this set that are in none of the ``others``."""
-        unwanted = FileSet().union(*others)
+        unwanted = _as_set(others[0]) if len(others) == 1 else FileSet().union(*others)
         return FileSet.of_numbers(
             {range_: own - unwanted.numbers(range_) for range_, own in self._by_range.items()}
         )
 
     def __and__(self, other: Iterable[ShardFile]) -> "FileSet":
-        wanted = FileSet(other)
+        wanted = _as_set(other)
         return FileSet.of_numbers(
             {range_: own & wanted.numbers(range_) for range_, own in self._by_range.items()}
         )
@@ -191,6 +191,11 @@ class FileSet(MutableSet[ShardFile]):
 
     def __sub__(self, other: Iterable[ShardFile]) -> "FileSet":
         return self.difference(other)
+
+
+def _as_set(files: Iterable[ShardFile]) -> FileSet:
+    """Like ``FileSet(files)``, but does not copy what is such a set already."""
+    return files if type(files) is FileSet else FileSet(files)
 
 
 class FileGroup:
@@ -285,7 +290,7 @@ class CopySet(MutableSet[Copy]):
     """A set of shard copies, stored as one ``FileSet`` for each node."""
 
     def __init__(self, copies: Iterable[Copy] = ()) -> None:
-        self._by_node = dict[str, FileSet]()
+        self._by_node: dict[str, FileSet] = {}
         self.update(copies)
 
     @classmethod
@@ -343,7 +348,7 @@ class CopySet(MutableSet[Copy]):
 
     def update(self, copies: Iterable[Copy]) -> None:
         """Adds copies."""
-        if isinstance(copies, CopySet):
+        if type(copies) is CopySet:
             for node, files in copies._by_node.items():
                 self.add_files(node, files)
         else:
@@ -359,9 +364,8 @@ class CopySet(MutableSet[Copy]):
         return self - (self - other)
 
     def __sub__(self, other: Iterable[Copy]) -> "CopySet":
-        unwanted, copies = CopySet(other), CopySet()
-        for node, files in self._by_node.items():
-            copies.add_files(node, files - unwanted.on(node))
+        unwanted, copies = other if type(other) is CopySet else CopySet(other), CopySet()
+        copies._by_node = {node: own - unwanted.on(node) for node, own in self._by_node.items()}
         return copies
 
 
