@@ -23,6 +23,8 @@ from http.client import HTTPConnection, HTTPException
 from typing import Any, BinaryIO, Self
 from urllib.parse import parse_qsl, unquote
 
+import msgspec
+
 MAX_LINE = 64 * 1024
 MAX_BODY = 16 * 1024 * 1024
 
@@ -51,7 +53,7 @@ class Request:
     ) -> Self:
         """Returns a request. The names of the headers must be in lower case."""
         path, _, query = target.partition("?")
-        pairs = dict(parse_qsl(query, keep_blank_values=True))
+        pairs = dict(parse_qsl(query, keep_blank_values=True)) if query else {}
         return cls(method, target, unquote(path), pairs, headers, body)
 
     @property
@@ -91,7 +93,7 @@ class Response:
             return self.body
         if isinstance(self.body, str):
             return self.body.encode()
-        return json.dumps(self.body, separators=(",", ":")).encode() + b"\n"
+        return msgspec.json.encode(self.body) + b"\n"
 
     def encode(self) -> bytes:
         """Returns the status line, the headers and the body, as they are sent."""

@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from functools import partial
-from http.client import HTTPException, HTTPMessage, HTTPResponse
+from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -166,12 +166,9 @@ def convert_answer(request: requests.PreparedRequest, answer: Response) -> reque
     """Converts an answer of the sandbox to one of ``requests``."""
     response = requests.Response()
     response.status_code = answer.status
-    response.headers.update({"content-type": "application/json", **answer.headers})
+    for name, value in {"content-type": "application/json", **answer.headers}.items():
+        response.headers[name] = value
     response._content = b"" if request.method == "HEAD" else answer.content
     response.request, response.url = request, str(request.url)
-    message = HTTPMessage()
-    for name, value in answer.headers.items():
-        message[name] = value
-    original = SimpleNamespace(msg=message)  # the session reads cookies from here
-    response.raw = SimpleNamespace(_original_response=original, release_conn=lambda: None)
+    response.raw = SimpleNamespace(release_conn=lambda: None)
     return response
