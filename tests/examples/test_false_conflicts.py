@@ -44,7 +44,7 @@ def update_during_a_restart(make, home, *values):
     sandbox = form_cluster(make(3, real=home, password=REAL_PASSWORD, ini=ini))
     put(sandbox, "couchdb-0", "/orders?q=8")
     ask(sandbox, "couchdb-0", "/orders/_bulk_docs", "POST", {"docs": [{}] * 2000})
-    with updating(sandbox, "orders", sandbox.pods[:2]):
+    with updating(sandbox, "orders", sandbox.pods[:2], pause=0.01):
         time.sleep(2)
         sandbox.stop("couchdb-2")
         time.sleep(5)

@@ -49,7 +49,7 @@ def test_clients_can_read_meanwhile(real_sandbox):
         with suppress(requests.RequestException):  # its pod is starting
             statuses[send_request(sandbox, pod, path).status_code] += 1
 
-    readers = {partial(read, pod): 0.02 for pod in sandbox.pods}
+    readers = {partial(read, pod): 0.1 for pod in sandbox.pods}
     sandbox.scale(4)
     with repeating(readers):
         for command in ("run", "check", "rebalance", "drain --replicas=3"):

@@ -55,6 +55,9 @@ RealNode.schedulers = 1  # a request then costs a third less processor time
 QUICK_LOGINS = {"iterations": "10"}
 """Settings of ``[chttpd_auth]``. CouchDB's default costs half a second at each start of a node."""
 
+DATA_FOLDERS = ("adopt", "check", "copies", "diagnose", "move", "repair", "scale")
+"""The tests in these folders get ``QUICK_LOGINS``, as do all moves."""
+
 # Hypothesis gets no time limit, since a busy machine is no failure.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
@@ -229,7 +232,8 @@ def _of_release(request: pytest.FixtureRequest, make_sandbox: Make) -> Make:
     if isinstance(request.param, str):
         return functools.partial(make_sandbox, version=request.param)
     make = functools.partial(make_sandbox, real=_find_home(request), password=REAL_PASSWORD)
-    if not request.node.get_closest_marker("moves"):
+    is_about_data = request.path.parent.name in DATA_FOLDERS
+    if not (is_about_data or request.node.get_closest_marker("moves")):
         return make
 
     def make_with_quick_logins(*arguments: Any, ini: Any = None, **options: Any) -> Sandbox:

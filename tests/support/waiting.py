@@ -28,13 +28,19 @@ def wait_until(
 
 @contextmanager
 def repeating(pauses: Mapping[Callable[[], object], float]) -> Iterator[None]:
-    """Repeats each action in a thread until the block ends, with its pause in seconds between."""
+    """Repeats each action in a thread until the block ends, with its pause in seconds between.
+
+    After a slow action, the pause is up to five times as long. On a busy machine, clients would
+    otherwise starve the command beside which they run.
+    """
     over = threading.Event()
 
     def repeat(action: Callable[[], object], pause: float) -> None:
-        action()
-        while not over.wait(pause):
+        while True:
+            began = time.monotonic()
             action()
+            if over.wait(max(pause, min(3 * (time.monotonic() - began), 5 * pause))):
+                return
 
     threads = [threading.Thread(target=repeat, args=each) for each in pauses.items()]
     for thread in threads:

@@ -330,7 +330,7 @@ def test_every_action_in_every_phase(real_sandbox, disrupt):
 
     def act(action, phase):
         database = databases[f"{action.__name__}-{phase}"]
-        wait_until(lambda: database.phase >= phase, MOVE_SECONDS)
+        wait_until(lambda: database.phase >= phase, MOVE_SECONDS, pause=0.2)
         action(database)
 
     drains, watch = Drains(sandbox, reach), partial(update_phases, sandbox, databases)

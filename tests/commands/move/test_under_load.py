@@ -113,7 +113,7 @@ class Clients:
 def run_clients(sandbox, ledger):
     clients, before = Clients(sandbox, ledger), conflicts(sandbox)
     actions = enumerate([clients.use, clients.upload] * CLIENTS)
-    pauses = {partial(clients.act, action, random_for(number)): 0.01 for number, action in actions}
+    pauses = {partial(clients.act, action, random_for(number)): 0.7 for number, action in actions}
     with repeating(pauses), updating(sandbox, DATABASES[-1], STAYING):
         yield clients
     clients.counts["edits: wrong"] = conflicts(sandbox) - before

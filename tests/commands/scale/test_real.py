@@ -97,7 +97,7 @@ def writing_client(sandbox, database):
     ledger, names = Ledger(), (f"new-{number}" for number in itertools.count())
     client, written = Client(ledger, over_http(sandbox, lambda: FIRST)), ledger.databases[database]
     ledger.note(written.existence, 1)
-    writing = repeating({lambda: client.write(database, next(names)): 0.1})
+    writing = repeating({lambda: client.write(database, next(names)): 0.2})
     with writing, updating(sandbox, database, [FIRST]):
         yield
     assert sum(register.exists for register in written.contents.values()) > 100

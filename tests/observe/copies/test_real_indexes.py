@@ -8,6 +8,12 @@ from typing import NamedTuple
 import pytest
 
 from couchdiscover.net.workers import batches
+from couchdiscover.observe.copies.index_wait import (
+    BIG_CHANNELS,
+    FEW_CHANGES,
+    LONG_SECONDS,
+    SMALL_CHANNELS,
+)
 from tests.support.running.runs import form_cluster, start
 from tests.support.setups.large_database import SAVE_SECONDS, VIEW, document, pending_changes, store
 from tests.support.setups.nodes import ask, put
@@ -27,11 +33,12 @@ class Data(NamedTuple):
 
 
 DATABASES = {
-    "many-documents": Data(12_000, 2),
-    "many-designs": Data(1500, 30),
-    "slow-map-function": Data(600, 2, milliseconds=40),
-    **{f"small{number}": Data(10, 1) for number in range(120)},
+    "many-documents": Data(5 * FEW_CHANGES, 2),
+    "many-designs": Data(300, BIG_CHANNELS + 2),
+    "slow-map-function": Data(100, 2, milliseconds=30 * LONG_SECONDS),
+    **{f"small{number}": Data(10, 1) for number in range(SMALL_CHANNELS // 2 + 5)},
 }
+"""Each kind exceeds one of the indexer's limits. A database has two ranges."""
 
 
 def create(sandbox, name):

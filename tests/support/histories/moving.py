@@ -207,6 +207,8 @@ class Database:
         """Without ``purges``, no client ever purges, so that the copies can be seeded."""
         self.name, self.has_purges = f"shop/{name}$", purges
         self._pods_by_range, self._is_compacting = pods_by_range, False
+        self._compacted = dict[str, tuple[set[str], int]]()
+        """For each file's UUID, all UUIDs and its number of purges at its last compaction."""
         self._samples = defaultdict[str, list[Sample]](list)
         """The states of each file, by its UUID."""
 
@@ -237,15 +239,19 @@ class Database:
 
     # --- events ---
 
-    def compact_some(self) -> None:
-        """Begins when the first new file exists, which then has purges that are about to be
-        forgotten."""
+    def compact_one(self) -> None:
+        """Compacts a random file, unless nothing was purged and no file was created since its last
+        turn. Begins with the first new file, which then has purges that are about to be forgotten.
+        """
         with suppress(AssertionError, KeyError, requests.RequestException):  # a node can be down
             files = self.files()
             self._is_compacting |= len(files) > len(self._copies())
-            for pod, path in files:
-                if self._is_compacting and random.random() < 0.2:
-                    send_request(self._sandbox, pod, f"{path}/_compact", "POST", {})
+            for (pod, path), uuid in random.sample([*files.items()], len(files)):
+                state = {*files.values()}, self._samples[uuid][-1].purge_seq
+                if self._is_compacting and self._compacted.get(uuid) != state:
+                    ask(self._sandbox, pod, f"{path}/_compact", "POST", {})
+                    self._compacted[uuid] = state
+                    return
 
     def delete_old_files(self) -> None:
         """Deletes the files that the shard map lacks, whose purged documents block a return."""
@@ -464,8 +470,8 @@ class History:
         pauses = {}
         for database in self.databases:
             clients = database.clients
-            every_second = clients.read_view, clients.follow, database.compact_some
-            pauses |= {clients.change: 0.3, **dict.fromkeys(every_second, 1)}
+            pauses |= {clients.change: 0.3, clients.read_view: 2, clients.follow: 1}
+            pauses[database.compact_one] = 2
         with repeating(pauses):
             yield
 

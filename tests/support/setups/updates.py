@@ -19,7 +19,9 @@ DOCUMENTS = 12
 
 
 @contextmanager
-def updating(sandbox: Sandbox, database: str, pods: Sequence[str]) -> Iterator[Counter[int]]:
+def updating(
+    sandbox: Sandbox, database: str, pods: Sequence[str], pause: float = 0.15
+) -> Iterator[Counter[int]]:
     """Keeps updating documents that nobody else writes, and yields the number of each status.
 
     After any other status than 201, a document's revision is uncertain, so another one replaces it.
@@ -37,7 +39,7 @@ def updating(sandbox: Sandbox, database: str, pods: Sequence[str]) -> Iterator[C
             if answer.status_code == 201:
                 revisions[slot] = name, answer.json()["rev"]
 
-    with repeating({update: 0.05}):
+    with repeating({update: pause}):
         yield statuses
     assert statuses[201] > DOCUMENTS, f"no document was updated: {statuses}"
     assert not statuses[409], f"false conflicts: {statuses}"
