@@ -192,38 +192,26 @@ def test_the_check_objects_if_the_source_always_wins(make_sandbox, monkeypatch):
         run(database.sandbox, *DRAIN)
 
 
-def test_a_local_document_that_lives_only_until_the_restart(make_sandbox):
-    """A client's lock is an example: the old copy receives its creation, but not its deletion."""
-    database, named_at = Database(make_sandbox, 1), list[float]()
-    now = database.sandbox.network.now
+@pytest.mark.parametrize("is_last_moment", [False, True])
+def test_a_lock_that_is_released_during_the_restart_stays_deleted(make_sandbox, is_last_moment):
+    """The old copy receives the creation of this local document, but not its deletion. After a
+    creation in the last moment, the new copy looks as if it had missed a write."""
+    database, answers, named_at = Database(make_sandbox, 1), [], []
 
-    def lock(_pod, _request):
-        if database.is_named and not named_at:
-            named_at.append(now())
-        elif len(named_at) == 1 and now() > named_at[0] + 20:
-            named_at.append(now())
-            database.send("PUT", "_local/lock", {})
-        elif database.is_restarting:
-            database.send("DELETE", "_local/lock?rev=0-1")
+    def lock(_pod, request):
+        if database.is_named:
+            named_at.append(database.sandbox.network.now())
+        is_waiting = named_at and named_at[-1] > named_at[0] + 20
+        is_due = request.path.endswith("/_restart") if is_last_moment else is_waiting
+        if is_due and not answers:
+            answers.append(database.send("PUT", "_local/lock", {}))
+        elif database.is_restarting and len(answers) == 1:
+            answers.append(database.send("DELETE", "_local/lock?rev=0-1"))
 
     intercept(database.sandbox, lock)
     run(database.sandbox, *DRAIN).expect(0)
-    assert len(named_at) == 2
-    assert database.send("GET", "_local/lock")["error"] == "not_found"
-
-
-def test_a_lock_that_is_taken_right_before_the_restart(make_sandbox):
-    """Afterwards, the new copy looks as if it had missed a write."""
-    database = Database(make_sandbox, 1)
-
-    def lock(_pod, request):
-        if request.path.endswith("/_restart"):
-            database.send("PUT", "_local/lock", {})
-        elif database.is_restarting:
-            database.send("DELETE", "_local/lock?rev=0-1")
-
-    intercept(database.sandbox, lock)
-    assert run(database.sandbox, *DRAIN).code == 0
+    assert [answer["ok"] for answer in answers] == [True, True]
+    assert any("lock" in file.local for file in database.sandbox.node(OLD).volume.shards.values())
     assert database.send("GET", "_local/lock")["error"] == "not_found"
 
 
