@@ -39,6 +39,9 @@ PATIENCE = 5
 """Seconds after which a request is recorded with the status ``NO_RESPONSE``."""
 NO_RESPONSE = 0
 
+SETUP_PATIENCE = 8
+"""The same for the cluster's setup, which itself gives up after 5 s. That would be a race."""
+
 REPLICATION_SECONDS = 12
 """Seconds that are left to internal replication, which starts up to 8 s after a write."""
 
@@ -419,6 +422,8 @@ class Tour:
 
     def send(self, call, pod, seconds=PATIENCE):
         host, port = self.sandbox.address(pod)
+        if (call.method, call.path) == ("POST", "/_cluster_setup"):
+            seconds = max(seconds, SETUP_PATIENCE)
         try:
             response = requests.request(
                 call.method,
