@@ -295,7 +295,7 @@ def test_an_invalid_former_name_exits_with_2_and_writes_nothing(make_sandbox):
     sandbox = make_cluster(make_sandbox, 2, ["three"])
     former = sandbox.nodes["couchdb-0"].name
     sandbox.rename(namespace="restored")
-    for invalid in ("nonsense", "couchdb@nobody.example=couchdb-0", f"{former}=couchdb-9"):
+    for invalid in ("no-pod", "couchdb@nobody.example=couchdb-0", f"{former}=couchdb-9"):
         run(sandbox, "adopt", f"--former-name={invalid}").expect(2, written=set())
 
 
