@@ -134,11 +134,6 @@ class JobResult:
     result: Json = field(repr=False)
     """The JSON output of the last pod."""
 
-    @property
-    def steps(self) -> list[str]:
-        steps = [f"{step['step']} {step['target']}" for step in self.result["steps"]]
-        return [step for step in steps if not step.startswith("sync_shards")]  # copies can lag
-
     def expect(self, code: int) -> None:
         """Asserts that the Job ran exactly one pod, which exited with this code.
 
@@ -214,11 +209,6 @@ class Namespace:
         self.wait_for_rollout()
         for pod in self.pods()[replicas:]:  # a rollout does not wait for deleted pods
             self.kubectl("wait", "--for=delete", f"pod/{pod}", "--timeout=120s")
-
-    def restart(self) -> None:
-        """Restarts all pods, which resets their configuration."""
-        self.kubectl("rollout", "restart", "statefulset/couchdb")
-        self.wait_for_rollout()
 
     def replace(self, pod: str) -> None:
         self.kubectl("delete", "pod", pod)
@@ -379,13 +369,6 @@ class Namespace:
         """Makes a pod's files unreadable, and ends its CouchDB, which then cannot start again."""
         with suppress(AssertionError):  # the script ends with the container
             self.bash(pod, "chmod 0 /opt/couchdb/data/*.couch; kill 1")
-
-    def remove_member(self, pod: str) -> None:
-        """Removes a pod's node from the members after a scale-down."""
-        name = f"couchdb@{pod}.couchdb.{self.name}.svc.cluster.local"
-        document = f"/_node/_local/_nodes/{name}"
-        revision = self.ask("couchdb-0", document)["_rev"]
-        assert self.ask("couchdb-0", f"{document}?rev={revision}", "DELETE")["ok"]
 
     def assert_ready(self, size: int, seconds: float = 60) -> None:
         """Waits until all nodes are connected members of one finished cluster.

@@ -98,11 +98,9 @@ def compare(
             yield Finding(pod, database, name, found, register, moment, holders)
 
 
-def find_wrong(
-    ledger: Ledger, pod: str, get: Callable[[str], Any], moment: float = math.inf
-) -> Iterator[Finding]:
+def find_wrong(ledger: Ledger, pod: str, get: Callable[[str], Any]) -> Iterator[Finding]:
     """Reads everything in the existing databases through a pod, and yields the wrong values."""
     for database in ledger.existing:
         names = [*ledger.databases[database].contents.copy()]
         values = read_values(get, f"/{quote(database, safe='')}", names)
-        yield from compare(ledger, pod, database, values, moment)
+        yield from compare(ledger, pod, database, values)

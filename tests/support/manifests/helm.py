@@ -127,11 +127,6 @@ class Release:
         chart = str(self.chart)
         return self.helm("upgrade", "db", chart, "--reuse-values", "--timeout=30m", *options)
 
-    def resize(self, size: int) -> None:
-        """Changes the number of nodes. Raises AssertionError."""
-        ended = self.upgrade(f"--set=couchdb.clusterSize={size}")
-        assert ended.returncode == 0, ended.stdout
-
 
 @dataclass(frozen=True)
 class ClusterRelease:

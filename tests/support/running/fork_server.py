@@ -7,9 +7,8 @@ start. In the forked process, it also patches the clocks (see ``PAUSES`` and ``W
 Each line on standard input is an *order*, a JSON object with these keys:
 
 * ``id`` identifies the order in the replies.
-* ``arguments``, ``environment`` and ``folder`` are the process's arguments, environment and working
-  directory.
-* ``outputs`` is the folder in which stdout and stderr become the files ``out`` and ``err``.
+* ``arguments`` and ``environment`` are those of the process.
+* ``outputs`` is its working directory, where stdout and stderr become ``out`` and ``err``.
 * ``real`` says whether the CouchDB nodes are real, in which case pauses are not shortened.
 * ``stdin``, which is optional, is the path of a file to read from.
 
@@ -87,7 +86,7 @@ def execute(order: dict[str, Any]) -> NoReturn:
     os.dup2(os.open(order.get("stdin", os.devnull), os.O_RDONLY), 0)
     os.environ.clear()
     os.environ.update(order["environment"])
-    os.chdir(order["folder"])
+    os.chdir(order["outputs"])
     pauses = 1.0 if order["real"] else PAUSES
     if order["arguments"][:1] == ["demo"]:
         accelerate_demo(pauses)

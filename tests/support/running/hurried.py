@@ -1,7 +1,6 @@
 """Runs the command for a measurement, optionally without its waits: ``python hurried.py WORD...``.
 
-This script works with any version of couchdiscover, and imports little, because its imports would
-add to the measured memory.
+This script imports little, because its imports would add to the measured memory.
 
 If ``HURRIED_WAITS`` is the path of a file, the main thread's sleeps are shortened, and the clocks
 jump ahead instead. The file holds the total of the skipped seconds as a double, so that

@@ -7,11 +7,10 @@ with the number of devices. This module generates checkpoints of realistic size.
 
 import hashlib
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 from couchdiscover_sandbox.couchdb.documents import Json
 from couchdiscover_sandbox.couchdb.volume import File, ShardMap
-from tests.support.running.many_databases import HERE, Work, cluster_for, database_name, measure
+from tests.support.running.many_databases import Work, cluster_for, database_name, measure
 from tests.support.running.usage import Usage
 from tests.support.setups.sandbox import Sandbox
 
@@ -51,7 +50,7 @@ def _text(seed: object, length: int) -> str:
 
 
 def measure_with_checkpoints(
-    work: Work, checkpoint: Checkpoint, devices: int, databases: int = 1, folder: Path = HERE
+    work: Work, checkpoint: Checkpoint, devices: int, databases: int = 1
 ) -> Usage:
     """Measures a command on a cluster with ``devices`` checkpoints, spread over its databases.
 
@@ -78,6 +77,6 @@ def measure_with_checkpoints(
             file.local[name] = document
         if work.pod:
             sandbox.replace(work.pod, data=False)
-        usage = measure(sandbox, work.words, pod=work.pod, folder=folder)
+        usage = measure(sandbox, work.words, pod=work.pod)
         assert all(file.local.get(name) == document for file, name, document in places(sandbox))
     return usage

@@ -2,12 +2,8 @@
 
 Creating that many databases through HTTP would be slow, so we put them directly on the volumes of
 simulated nodes. The command runs in its own process, where ``hurried.py`` skips its waits.
-
-``python -m tests.support.running.many_databases COMMAND DATABASES`` measures one command. See
-``--help``.
 """
 
-import argparse
 import gc
 import struct
 import sys
@@ -66,19 +62,13 @@ class Work(StrEnum):
 
 
 @contextmanager
-def cluster_for(
-    work: Work, databases: int, documents: int = 0, folder: Path = HERE, nodes: int = 3
-) -> Iterator[Sandbox]:
+def cluster_for(work: Work, databases: int, documents: int = 0) -> Iterator[Sandbox]:
     """Creates a simulated cluster on which ``work`` can be measured.
 
-    Each database contains this number of ``documents``. The version of couchdiscover in ``folder``
-    forms the cluster, because an older version does not know the files that the current one leaves.
+    Each database contains this number of ``documents``.
     """
-    with Sandbox(4 if work in (Work.DRAIN, Work.REBALANCE) else nodes) as sandbox:
-        if folder == HERE:
-            form_cluster(sandbox)  # this needs no process
-        else:
-            measure(sandbox, ["run"], folder=folder)
+    with Sandbox(4 if work in (Work.DRAIN, Work.REBALANCE) else 3) as sandbox:
+        form_cluster(sandbox)
         holders = sandbox.pods[:3] if work is Work.REBALANCE else sandbox.pods
         with _without_collections():
             add_databases(sandbox, holders, databases, documents)
@@ -153,18 +143,17 @@ def measure(
     words: Sequence[str],
     *,
     pod: str | None = None,
-    folder: Path = HERE,
     log: IO[str] | None = None,
     code: int = 0,
 ) -> Usage:
-    """Runs the version of couchdiscover in ``folder``, and returns its use of time and memory.
+    """Runs the command, and returns its use of time and memory.
 
     Its waits are skipped if the nodes are simulated, and its stderr goes to ``log``. Raises
     RuntimeError if it does not exit with ``code``.
     """
     script = Path(__file__).with_name("hurried.py")
     command = [sys.executable, "-P", str(script), *words, "--timeout=60m"]
-    variables = sandbox.environment(pod) | {"PYTHONPATH": str(folder)}
+    variables = sandbox.environment(pod) | {"PYTHONPATH": str(HERE)}
     if sandbox.is_real:
         return watch(command, variables, code, log)
     sandbox.network.follow_real_time()
@@ -194,32 +183,3 @@ def _skipping(sandbox: Sandbox, file: Path) -> Iterator[None]:
         yield
     finally:
         sandbox.intercept = inner
-
-
-def main() -> None:
-    """Measures one command, and prints a line."""
-    parser = argparse.ArgumentParser(prog="python -m tests.support.running.many_databases")
-    parser.add_argument("work", type=Work, choices=list(Work), help="pod and job mean run")
-    parser.add_argument("databases", type=int, nargs="+")
-    parser.add_argument("--documents", type=int, default=0, help="in each database [0]")
-    parser.add_argument("--folder", type=Path, default=HERE, help="checkout of another version")
-    parser.add_argument("--log", action="store_true", help="show the command's log")
-    options = parser.parse_args()
-    work, log = options.work, sys.stderr if options.log else None
-    for databases in options.databases:
-        with cluster_for(work, databases, options.documents, options.folder) as sandbox:
-            usage = measure(
-                sandbox,
-                work.words,
-                pod=work.pod,
-                folder=options.folder,
-                log=log,
-            )
-        sys.stdout.write(
-            f"{work}, {databases} databases: {usage.memory:.1f} MiB, "
-            f"{usage.cost.cpu:.1f} s of processor time, {usage.cost.seconds:.1f} s\n"
-        )
-
-
-if __name__ == "__main__":
-    main()

@@ -223,7 +223,6 @@ class ForkServer:
         self,
         arguments: Sequence[str],
         environment: Mapping[str, str],
-        folder: Path | None = None,
         stdin: bytes = b"",
         real: bool = False,
     ) -> Running:
@@ -239,7 +238,6 @@ class ForkServer:
             "arguments": arguments,
             "environment": dict(environment),
             "outputs": str(outputs),
-            "folder": str(folder or outputs),
             "real": real,
         }
         if stdin:

@@ -2,7 +2,6 @@
 
 import threading
 import uuid
-from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any
@@ -157,13 +156,10 @@ class Sandbox(sandbox.Sandbox):
         you call ``pause_replication`` first."""
         self.wipe(pod)
 
-    def shuffle_volumes(self, order: Mapping[str, str] | None = None) -> None:
-        """Restarts pods with each other's volumes.
-
-        ``order`` maps each pod to the pod whose volume it gets, by default to the next one.
-        """
+    def shuffle_volumes(self) -> None:
+        """Restarts each pod with the volume of the next one."""
         pods = list(self.existing)
-        sources = order or dict(zip(pods, [*pods[1:], *pods[:1]], strict=True))
+        sources = dict(zip(pods, [*pods[1:], *pods[:1]], strict=True))
         with ExitStack() as stopped:
             for pod in sources:
                 stopped.enter_context(self._stopped(pod))
