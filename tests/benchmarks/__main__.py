@@ -10,7 +10,7 @@ from tests.benchmarks import charts, clusters, databases, file_copies, refills, 
 from tests.benchmarks.measure import Row
 from tests.support.running.many_databases import Work
 
-SIZES = (1, 3, 10, 100, 1000)
+SIZES = (1, 3, 10, 100)
 
 PARTS_HELP = """\
 usual parts, which also use real nodes if COUCHDB_HOME is set:

@@ -219,6 +219,8 @@ class Reads:
     failed: int = 0
     unindexed: int = 0
     """Further reads with ``update=false`` that lacked rows from before the command."""
+    lags: list[float] = field(default_factory=list)
+    """For each read of a view that lacked rows, the age of the oldest such row, in seconds."""
 
     @property
     def median(self) -> float:
@@ -302,7 +304,8 @@ def scale_real(runs: int, databases: int, home: Path) -> list[Row]:
         )
         rows += compare("time", lambda r: r.seconds, "s")
         rows += compare("reads of a view", lambda r: len(r.views.times), "")
-        rows += compare("of these, failed or lacking old rows", lambda r: r.views.failed, "")
+        rows += compare("of these, failed or lacking rows", lambda r: len(r.views.lags), "")
+        rows += compare("oldest missing row", lambda r: max([0, *r.views.lags]), "s", limit=5)
         rows += compare("reads with `update=false` that lack rows", lambda r: r.views.unindexed, "")
         rows += compare("slowest read", lambda r: max(r.views.times), "ms")
         rows += compare("lost writes", lambda r: r.lost_writes, "", limit=0)
@@ -379,19 +382,23 @@ def _ids(sandbox: Sandbox, path: str, pod: int = 0) -> set[str]:
 @contextmanager
 def _using_views(sandbox: Sandbox, written: dict[str, list[str]]) -> Iterator[Reads]:
     """Writes a document, and reads a view, through the first three pods. A view may lack the newest
-    document, as without a move."""
+    writes (docs/reference/limits.md#newest-writes). A failed read lacks all rows."""
     reads, over = Reads(), threading.Event()
     before = {database: {*names} for database, names in written.items()}
+    written_at = dict[str, float]()
+    began = time.monotonic() - CALM_SECONDS  # so that a missing row from before is always too old
 
     def work() -> None:
         for database, pod in zip(cycle(written), cycle(range(3))):
             older, name = {*written[database]}, f"d{time.time_ns()}"
             if send_request(sandbox, f"couchdb-{pod}", f"/{database}/{name}", "PUT", {}).ok:
                 written[database].append(name)
+                written_at[name] = time.monotonic()
             view = f"/{database}/_design/app/_view/all"
             reads.unindexed += not before[database] <= _ids(sandbox, f"{view}?update=false", pod)
             started = time.monotonic()
-            reads.failed += not older <= _ids(sandbox, view, pod)
+            if missing := older - _ids(sandbox, view, pod):
+                reads.lags.append(started - min(written_at.get(row, began) for row in missing))
             reads.times.append(1000 * (time.monotonic() - started))
             if over.wait(0.2):
                 return
