@@ -5,6 +5,7 @@ phase of the move, all during one ``drain``. Meanwhile the command or a node is 
 run takes over.
 """
 
+import itertools
 import re
 import signal
 import time
@@ -169,8 +170,18 @@ def change_limit(database):
 
 
 def change_purge_limit(database):
-    database.put("_purged_infos_limit", 5000)
-    database.put("new", {"value": 1})  # CouchDB saves the limit only with the next write
+    """CouchDB saves the limit only with the next write, so our kill of a node between the two
+    undoes the action (limits.md#purge-limit-lost). The drain's own restart keeps the process."""
+
+    def processes():
+        return [node.pid for node in database.sandbox.nodes.values()]
+
+    for name in (f"new-{number}" for number in itertools.count()):
+        database.put("_purged_infos_limit", 5000)
+        before = processes()
+        database.put(name, {"value": 1})
+        if processes() == before:
+            return
 
 
 def add_view(database):
