@@ -476,7 +476,11 @@ class History:
             yield
 
     def take_each_node_down(self) -> None:
-        """Lets each node miss some writes, which only internal replication can bring."""
+        """Lets each node miss some writes, which only internal replication can bring.
+
+        A compaction that the stop interrupts is discarded, because CouchDB would resume it and undo
+        the missed purges (findings/couchdb-resumed-compaction-undoes-purges.sh).
+        """
         pods, all_clients = self.sandbox.pods, [database.clients for database in self.databases]
         for pod in reversed(pods):
             for database in self.databases:
@@ -484,6 +488,8 @@ class History:
             for clients in all_clients:
                 clients.pods = [other for other in pods if other != pod]
             self.sandbox.stop(pod)
+            for file in self.sandbox.nodes[pod].data.glob("shards/**/*.compact.*"):
+                file.unlink()
             for clients in all_clients:
                 clients.add("new", 10)
                 clients.purge(clients.live("purged")[:4])
