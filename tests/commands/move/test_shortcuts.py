@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from couchdiscover.commands.move.apply import pushes
+from couchdiscover.commands.move.apply import fills, pushes
 from couchdiscover_sandbox.http import Request, Response, Wire
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.move_trouble import (
@@ -75,6 +75,32 @@ def test_a_tiny_file_that_we_fail_to_copy_is_left_to_couchdb(make_sandbox, match
     assert len(failed) == 1
     assert pushed(ended) == ["orders"]
     assert all(has_equal_copies(sandbox, database) for database in DATABASES)
+
+
+@pytest.mark.parametrize("seconds_of_pushes", [[0], [0, 4]], ids=["a quick fill", "a slow top-up"])
+def test_a_copy_has_caught_up_when_it_enters_the_shard_map(
+    make_sandbox, monkeypatch, seconds_of_pushes
+):
+    """From then on, it answers for views. A client writes at the end of each of these pushes."""
+    sandbox, push = with_databases(make_sandbox(1), "orders"), fills.push_to_unmapped
+    pending, counts = [*seconds_of_pushes], []
+
+    def push_beside_a_client(context, states):
+        push(context, states)
+        if pending:
+            put(sandbox, "couchdb-0", f"/orders/late-{len(pending)}", {})
+            sandbox.network.sleep(pending.pop(0))
+
+    def count_before_the_edit(_, request):
+        if b'"couchdiscover": {"' in request.body and b"fill" not in request.body:
+            files = sandbox.node("couchdb-1").volume.shards
+            counts.extend(len(files[path].docs) for path in files if "/orders." in path)
+        return ERROR if reads_orders(request) else None  # so that CouchDB pushes the file
+
+    monkeypatch.setattr(fills, "push_to_unmapped", push_beside_a_client)
+    intercept(sandbox, count_before_the_edit)
+    run(sandbox, "rebalance").expect(0)
+    assert counts[0] == 1 + len(seconds_of_pushes)
 
 
 def test_a_tiny_file_is_not_pushed_to_a_full_volume(make_sandbox):
