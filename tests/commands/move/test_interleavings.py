@@ -94,20 +94,24 @@ class Database:
         self.ledger.note(self.ledger.databases[self.name].existence, value)
 
     def send(self, method, path, body=None):
-        """Repeats a request until it is acknowledged. A repeated one can find its own effect."""
+        """Repeats a request until it is acknowledged. A repeated one can find its own effect.
+
+        Status 412 is no such effect: it refuses a limit while the copy's node is down.
+        """
         allowed, refusals = {200, 201, 202}, list[str]()
+        own_effect = {404, 409} if method == "DELETE" else {409}
         for number in range(300):
             try:
                 pod = f"couchdb-{number % 3}"
                 answer = send_request(self.sandbox, pod, f"/{self.name}{path}", method, body)
             except requests.RequestException:  # the node is down
-                allowed |= {404, 409, 412}
+                allowed |= own_effect
             else:
                 if answer.status_code in allowed:
                     return answer
                 refusals.append(answer.text)
                 if answer.status_code >= 500:
-                    allowed |= {404, 409, 412}
+                    allowed |= own_effect
             time.sleep(0.5)
         raise AssertionError(f"{method} /{self.name}{path}: {[*dict.fromkeys(refusals)]}")
 
