@@ -34,15 +34,19 @@ IMAGES = {
 REQUEST = r"""
 exec 3<>/dev/tcp/127.0.0.1/5984
 encoded=$(printf %s "$COUCHDB_USER:$COUCHDB_PASSWORD" | base64 -w0)
-printf '%s %s HTTP/1.0\r\nHost: localhost\r\nAccept: application/json\r\n' "$2" "$1" >&3
-printf 'Content-Type: application/json\r\nContent-Length: %s\r\n' "${#3}" >&3
-printf 'Authorization: Basic %s\r\nConnection: close\r\n\r\n%s' "$encoded" "$3" >&3
+printf -v request '%s\r\n' "$2 $1 HTTP/1.0" 'Host: localhost' 'Accept: application/json' \
+  'Content-Type: application/json' "Content-Length: ${#3}" "Authorization: Basic $encoded" \
+  'Connection: close' ''
+head --bytes=-1 <<<"$request$3" >&3
 cat <&3
 """
 """A bash script that sends an HTTP request as the administrator. Takes a path, a method and a body.
 
 It uses ``/dev/tcp`` so that it also works in an image without curl. It reads the password
 from the container's environment, so that no command line contains it.
+
+``head`` drops the added newline, and sends a small request in one write. printf would write each
+line alone, and a late body that CouchDB does not read makes it reset the connection.
 """
 
 CURL = r"""
