@@ -25,6 +25,7 @@ from contextlib import ExitStack, redirect_stderr, redirect_stdout
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, NamedTuple, Self
 from unittest.mock import patch
 
@@ -32,6 +33,7 @@ import requests
 from greenlet import getcurrent, greenlet
 
 from couchdiscover.cli.main import exit_code
+from couchdiscover.commands.move import lease
 from couchdiscover.net.deadline import Clock
 from couchdiscover.net.runtime import Runtime
 from couchdiscover.output.log import LOGGER
@@ -121,6 +123,31 @@ class Task(greenlet):
     process: Process
 
 
+@dataclass
+class Mutex:
+    """Replaces a ``threading.Lock`` that is held during requests. Waiting for a real one would stop
+    all tasks, also the one that holds it."""
+
+    sleep: Callable[[float], None]
+    is_held: bool = False
+
+    def acquire(self, blocking: bool = True, timeout: float = LONGEST_WAIT) -> bool:
+        while self.is_held and blocking and timeout > 0:
+            self.sleep(0.01)
+            timeout -= 0.01
+        was_free, self.is_held = not self.is_held, True
+        return was_free
+
+    def release(self) -> None:
+        self.is_held = False
+
+    def __enter__(self) -> None:
+        assert self.acquire(), "a deadlock"
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+
 class Scheduler:
     """A context manager that interleaves tasks in simulated time.
 
@@ -143,6 +170,8 @@ class Scheduler:
         self._patches.enter_context(patch.multiple(self._network, sleep=self.sleep, midway=midway))
         self._patches.enter_context(patch("socket.getaddrinfo", resolve))
         self._patches.enter_context(patch.dict(os.environ))
+        threading = SimpleNamespace(Lock=partial(Mutex, self.sleep))
+        self._patches.enter_context(patch.object(lease, "threading", threading))
         return self
 
     def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
