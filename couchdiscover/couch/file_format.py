@@ -13,9 +13,6 @@ from typing import NamedTuple
 
 from couchdiscover.couch.shards import ShardFile
 
-TESTED_RELEASES = {(3, 3), (3, 5)}
-"""The releases whose files our tests have copied. Add one only after these tests pass on it."""
-
 BLOCK = 4096
 
 _LENGTH, _CHECKSUM = slice(1, 5), slice(5, 21)

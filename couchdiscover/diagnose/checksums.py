@@ -8,25 +8,21 @@ back. A document could not serve as the marker, because the rollback would hide 
 This module only computes, and sends no requests.
 """
 
-from couchdiscover.cluster.nodes import Node, release_of
-
-READS_XXHASH = (3, 4)
-"""The first release that reads xxHash checksums. It writes them only if it is configured to."""
-
-WRITES_XXHASH = (3, 5)
-"""The first release that writes xxHash checksums by default."""
+from couchdiscover.cluster.nodes import Node
+from couchdiscover.couch.releases import Behaviour
 
 
 def reads_only_md5(version: str | None) -> bool:
     """Whether a version is known to be one that cannot read xxHash checksums."""
-    return () < release_of(version) < READS_XXHASH  # () stands for a hidden version
+    return Behaviour.READS_ONLY_MD5.holds_in(version)
 
 
 def writes_xxhash(version: str | None, setting: str) -> bool:
     """Whether a node is known to write xxHash checksums. ``setting`` is ``Config.xxhash``."""
     if setting == "false":
         return False
-    return release_of(version) >= (READS_XXHASH if setting == "true" else WRITES_XXHASH)
+    behaviour = Behaviour.CAN_WRITE_XXHASH if setting == "true" else Behaviour.WRITES_XXHASH
+    return behaviour.holds_in(version)
 
 
 def needs_checksum_marker(node: Node) -> bool:

@@ -35,6 +35,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import SECRET, UUID, Node
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.releases import Behaviour
 from couchdiscover.output.listing import join_names
 
 TIE_SECONDS = 3.0
@@ -47,9 +48,6 @@ ESTABLISHED_SECONDS = 3600.0
 the user could have set it, and replications use it by now. The hour is a judgement: a shorter
 time would accept more accidentally generated UUIDs, and a longer one would overwrite more UUIDs
 that are in use."""
-
-FIRST_RELEASE_WITH_ALL_SCHEMES = (3, 4)
-"""The first CouchDB release that understands every scheme of password hash."""
 
 LOCAL_SETTINGS = "/opt/couchdb/etc/local.d"
 """The folder in which the official image saves changed settings, and a generated UUID."""
@@ -143,7 +141,7 @@ def _groups_that_share(observation: Observation, key: str) -> Iterable[Sequence[
         return [nodes]
     sharing = _with_current_credentials(nodes)
     has_named_source = observation.policy.sync_settings_from is not None
-    if has_named_source and all(node.release >= FIRST_RELEASE_WITH_ALL_SCHEMES for node in nodes):
+    if has_named_source and all(node.has(Behaviour.READS_ALL_PASSWORD_SCHEMES) for node in nodes):
         return [sharing]
     return _groups_by_scheme(sharing, key)
 

@@ -22,15 +22,9 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.couch.releases import Behaviour
 from couchdiscover.couch.shards import NodeNames, ShardMap, is_replicator
 from couchdiscover.kube.topology import Place
-
-REPLICATIONS_FOLLOW_MAPS = (3, 4)
-"""The first release that reassigns a replication when its replicator database's shard map changes.
-
-Older releases reassign replications only a minute after a node has come or gone
-(src/couch_replicator/src/couch_replicator_clustering.erl).
-"""
 
 
 class Spread(NamedTuple):
@@ -134,11 +128,11 @@ def domains_of(observation: Observation) -> Domains:
 def pinned_databases(observation: Observation) -> frozenset[str]:
     """Returns the databases whose copies must not be moved.
 
-    These are the replicator databases, if any node is older than ``REPLICATIONS_FOLLOW_MAPS``. Such
+    These are the replicator databases, unless all nodes have ``REPLICATIONS_FOLLOW_MAPS``. Such
     a node would keep running the replications of a copy that has moved away, and would never learn
     that they were deleted.
     """
-    if all(node.release >= REPLICATIONS_FOLLOW_MAPS for node in observation.nodes):
+    if all(node.has(Behaviour.REPLICATIONS_FOLLOW_MAPS) for node in observation.nodes):
         return frozenset()
     return frozenset(filter(is_replicator, observation.maps))
 

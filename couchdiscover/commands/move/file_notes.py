@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from couchdiscover.commands.move.observe import move_readers
 from couchdiscover.commands.move.seeding import pays
 from couchdiscover.commands.move.steps import CopyShard
-from couchdiscover.couch.file_format import TESTED_RELEASES
+from couchdiscover.couch.releases import has_tested_files
 from couchdiscover.engine.session import Session
 from couchdiscover.net.workers import batches
 from couchdiscover.observe.copies.comparison import read_copy
@@ -34,7 +34,7 @@ def comment_on_files(session: Session) -> None:
                 compacted.add(copy.file.database)
             elif reading.info and pays(copy.file, reading.info):
                 documents += reading.info.documents + reading.info.deleted
-    can_seed = all(node.release[:2] in TESTED_RELEASES for node in observation.nodes)
+    can_seed = all(has_tested_files(node.version) for node in observation.nodes)
     should_seed = can_seed and not session.settings.copy_files and documents >= WORTH_SUGGESTING
     notes = {
         "These databases have had purges, so their moving ranges are compacted first, and then "

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.answers import Document
-from couchdiscover.couch.file_format import TESTED_RELEASES
+from couchdiscover.couch.releases import has_tested_files
 from couchdiscover.couch.shards import FileInfo, ShardFile, Transfer, is_replicator
 
 FEWEST_DOCUMENTS = 2000
@@ -41,7 +41,7 @@ def obstacle(observation: Observation, transfer: Transfer, designs: Sequence[Doc
     # An older release can open a newer one's file as an empty database.
     if len({node.version for node in nodes}) > 1:
         return "its nodes run different releases of CouchDB"
-    if nodes[0].release[:2] not in TESTED_RELEASES:
+    if not has_tested_files(nodes[0].version):
         return f"we have not tested the files of CouchDB {nodes[0].version}"
     # Only a write wakes CouchDB's indexer, so an index that we do not copy would not be built.
     if any(design.get("indexes") or design.get("nouveau") for design in designs):

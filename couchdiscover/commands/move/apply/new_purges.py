@@ -16,15 +16,13 @@ from couchdiscover.commands.move.apply.files import delete_unmapped
 from couchdiscover.commands.move.apply.redirects import stop_fills
 from couchdiscover.commands.move.results import warn_of_purges
 from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.releases import Behaviour
 from couchdiscover.couch.shards import Copy, Transfer
-
-LISTS_PURGES = (3, 4)
-"""The first release of CouchDB with ``_purged_infos``."""
 
 
 def lists_purges(context: MoveContext) -> bool:
     """Whether all nodes can say which purges they remember."""
-    return all(node.release >= LISTS_PURGES for node in context.observation.nodes)
+    return all(node.has(Behaviour.LISTS_PURGES) for node in context.observation.nodes)
 
 
 def has_new_purges(context: MoveContext, source: Copy, reading: Reading, known: int) -> bool:
