@@ -42,7 +42,7 @@ Returns JSON that maps each of CouchDB's secret variables to the `name` of its S
 
 The keys' defaults are repeated here because `helm upgrade --reuse-values` ignores defaults that a newer chart has added
 to values.yaml. For the same reason, no other template may rely on such a default.
-See findings/helm-reuse-values-takes-new-defaults-of-dependencies.sh.
+Helm does apply the new defaults of a dependency, which can change a release that was to stay as it is.
 */}}
 {{- define "couchdb-cluster.secretKeys" -}}
 {{- $own := include "couchdb-cluster.name" . }}

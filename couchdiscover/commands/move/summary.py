@@ -69,7 +69,7 @@ def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
         copies_to_drop=len(forecast.moves) - len(copied),
         restarts=[node.pod for node in observation.nodes if node.name in restarting],
         wait_seconds=_seconds_to_wait(observation, forecast, restarts_by_round),
-        # See findings/couchdb-rewinds-a-feed-when-a-copy-is-removed.sh.
+        # See `Behaviour.FEEDS_SURVIVE_REMOVED_COPIES`.
         databases_with_rewinds=len({file.database for file in all_lost}),
         notes=_notes(observation),
     )

@@ -3,7 +3,7 @@
 In both cases, the purged revision ends up on all copies. But each internal replication exchanges
 the purges that its copies remember before it sends documents. So a stale copy can bring a revision
 back only after the others have forgotten its purge. If the revision returns earlier, a replication
-was already running, which is CouchDB's own race (findings/couchdb-brings-purged-documents-back.sh).
+was already running, which is CouchDB's own race (``Behaviour.PUSHES_UNDO_PURGES``).
 """
 
 from collections.abc import Iterable, Sequence

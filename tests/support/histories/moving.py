@@ -58,7 +58,7 @@ SETTLING_SECONDS = 120
 
 WITHOUT_VIEW_COMPACTION = {"smoosh.ratio_views": {"min_size": str(2**40)}}
 """Settings for the nodes. After 5 minutes, CouchDB would compact the view, which can skip a purge
-even without a move (findings/couchdb-view-compaction-skips-purges.sh)."""
+even without a move (``Behaviour.VIEW_COMPACTION_SKIPS_PURGES``)."""
 
 
 class Clients:
@@ -479,7 +479,7 @@ class History:
         """Lets each node miss some writes, which only internal replication can bring.
 
         A compaction that the stop interrupts is discarded, because CouchDB would resume it and undo
-        the missed purges (findings/couchdb-resumed-compaction-undoes-purges.sh).
+        the missed purges (``Behaviour.RESUMED_COMPACTION_UNDOES_PURGES``).
         """
         pods, all_clients = self.sandbox.pods, [database.clients for database in self.databases]
         for pod in reversed(pods):

@@ -87,7 +87,7 @@ def pending_changes(read: Callable[[str], Any], databases: Iterable[str]) -> int
     """Returns a number of changes that indexes of mapped copies lack, 0 if none lacks any.
 
     It starts no build. CouchDB reports each range only from the copy that answers first, so we ask
-    ``INDEX_READINGS`` times (``findings/couchdb-index-info-hides-unindexed-copies.sh``).
+    ``INDEX_READINGS`` times (``Behaviour.INDEX_INFO_HIDES_COPIES``).
     """
     designs = [
         (database, row["id"])

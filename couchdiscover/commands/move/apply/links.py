@@ -5,7 +5,7 @@ Suppose that the target has revision 3, and its source has revision 1503, whose 
 revision 3. CouchDB then knows revision 3 as an ancestor, and forgets it together with these IDs.
 
 A purge of revision 3 would be simpler, but it spreads to all copies, and takes the document out of
-their views (findings/couchdb-purge-of-an-old-revision-empties-views.sh).
+their views (``Behaviour.EMPTY_PURGES_EMPTY_VIEWS``).
 """
 
 from collections.abc import Iterator

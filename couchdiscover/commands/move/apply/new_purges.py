@@ -5,7 +5,7 @@ that it has revision 1 of a document, which a client then deletes and purges. Th
 revision 2, so the copy keeps revision 1, but drops it from its views. That revision would come
 back, and could win against a document that the client has created again. CouchDB 3.3 does not say
 which documents were purged, so we trust no copy that has missed a purge.
-See findings/couchdb-purge-of-an-old-revision-empties-views.sh.
+See ``Behaviour.EMPTY_PURGES_EMPTY_VIEWS``.
 """
 
 from collections.abc import Mapping
