@@ -3,7 +3,7 @@ name: couchdb-cluster
 description: A CouchDB cluster whose pods join and catch up before they are Ready. Change one number, and the data follows
 type: application
 version: 1.0.0
-appVersion: 3.5.2.1
+appVersion: 3.5.4
 kubeVersion: ">= 1.29.0-0"
 keywords: [couchdb, cluster, database]
 home: https://github.com/your.account/couchdiscover

@@ -34,7 +34,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: copy
-          image: docker.io/library/couchdb:3.5.2.1 # any CouchDB image, because CouchDB does not start
+          image: docker.io/library/couchdb:3.5.4 # any CouchDB image, because CouchDB does not start
           command: [tini, sleep, infinity]
           workingDir: /data
           securityContext:

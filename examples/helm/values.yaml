@@ -41,7 +41,7 @@ couchdb:
   createAdminSecret: false
 
   image:
-    tag: 3.5.2.1
+    tag: 3.5.4
   initImage:
     tag: 1.37.0 # the chart's default tag can change
     pullPolicy: IfNotPresent

@@ -7,4 +7,4 @@ images:
     newTag: 1.0.0
   - name: localhost/couchdiscover/couchdb # only for ../poststart/
     newName: localhost/couchdiscover/couchdb
-    newTag: 1.0.0-couchdb3.5.2.1
+    newTag: 1.0.0-couchdb3.5.4

@@ -114,7 +114,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: check-volume
-          image: docker.io/library/couchdb:3.5.2.1 # always the same as CouchDB's
+          image: docker.io/library/couchdb:3.5.4 # always the same as CouchDB's
           command:
             - sh
             - -c
@@ -142,7 +142,7 @@ spec:
               mountPath: /data
       containers:
         - name: couchdb
-          image: docker.io/library/couchdb:3.5.2.1
+          image: docker.io/library/couchdb:3.5.4
           ports:
             - name: couchdb
               containerPort: 5984
