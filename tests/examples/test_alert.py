@@ -3,6 +3,7 @@
 The rules are taken from docs/how-to/helm.md and evaluated with the real ``promtool``.
 """
 
+import re
 import shutil
 import subprocess
 
@@ -72,13 +73,65 @@ def disk(available, pvc="data-db-couchdb-1"):
 
 
 @pytest.fixture(scope="module")
-def rules(tmp_path_factory):
-    """A file with the rules that the chart renders from the page's values."""
-    folder = tmp_path_factory.mktemp("rules")
-    objects = render(CLUSTER_CHART, values_file(folder, values_on(HELM_GUIDE, "PrometheusRule")))
-    assert "PodMonitor/db-couchdb" in objects
-    (folder / "rules.yaml").write_text(yaml.safe_dump(objects["PrometheusRule/db-couchdb"]["spec"]))
-    return folder / "rules.yaml"
+def objects(tmp_path_factory):
+    """What the chart renders from the page's values."""
+    values = values_on(HELM_GUIDE, "PrometheusRule")
+    return render(CLUSTER_CHART, values_file(tmp_path_factory.mktemp("values"), values))
+
+
+@pytest.fixture(scope="module")
+def rules(objects, tmp_path_factory):
+    """A file with the page's rules, and with the general rule that most installations have."""
+    general = {"name": "general", "rules": [{"alert": "TargetDown", "expr": "up == 0"}]}
+    groups = [*objects["PrometheusRule/db-couchdb"]["spec"]["groups"], general]
+    file = tmp_path_factory.mktemp("rules") / "rules.yaml"
+    file.write_text(yaml.safe_dump({"groups": groups}))
+    return file
+
+
+def scrape(objects, states):
+    """Returns the series that the PodMonitor collects from pods that are "open", "closed" or
+    "dead". A closed node is connected to its peers, but is not Ready, and has no metrics."""
+    (endpoint,) = objects["PodMonitor/db-couchdb"]["spec"]["podMetricsEndpoints"]
+    filters = [rule for rule in endpoint.get("relabelings", ()) if rule["action"] == "keep"]
+    connected = len(states) - states.count("dead")
+    series = []
+    for ordinal, state in enumerate(states):
+        is_open = state == "open"
+        labels = {"__meta_kubernetes_pod_ready": str(is_open).lower()}
+        if all(re.fullmatch(rule["regex"], labels[rule["sourceLabels"][0]]) for rule in filters):
+            up = f'up{{job="{OURS}", pod="db-couchdb-{ordinal}"}}'
+            series.append({"series": up, "values": f"{is_open:d}x20"})
+            series += pod(ordinal, f"{connected}x20") if is_open else []
+    return series
+
+
+def assert_firing(promtool, rules, series, pattern, alerts):
+    """Asserts how many alerts whose names match the pattern are firing after 20 minutes."""
+    firing = {
+        "expr": f'count(ALERTS{{alertname=~"{pattern}", alertstate="firing"}}) or vector(0)',
+        "eval_time": "20m",
+        "exp_samples": [{"labels": "{}", "value": alerts}],
+    }
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+    file = rules.with_name("test.yaml")
+    file.write_text(yaml.safe_dump({"rule_files": [rules.name], "tests": [case]}))
+    command = [promtool, "test", "rules", file]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+
+
+@cases(
+    ("a refill", ["open", "closed", "open"], ".+", 0),
+    ("two refills", ["open", "closed", "closed"], ".+", 0),
+    ("a dead node", ["open", "dead", "open"], "CouchDBMembersMissing", 2),
+    ("a dead node during a refill", ["open", "dead", "closed"], "CouchDBMembersMissing", 1),
+    ("all are closed, so none is missing", ["closed"] * 3, "CouchDBMembersMissing|TargetDown", 0),
+    ("the survivors are closed", ["closed", "dead", "closed"], "CouchDBNoNodeServes", 1),
+    ("all are dead", ["dead"] * 3, "CouchDBNoNodeServes", 1),
+)
+def test_only_a_dead_node_is_reported_as_down(promtool, objects, rules, states, pattern, alerts):
+    assert_firing(promtool, rules, scrape(objects, states), pattern, alerts)
 
 
 @cases(
@@ -86,7 +139,7 @@ def rules(tmp_path_factory):
     ("a node is cut off", pod(0, "2x20") + pod(1, "2x20") + pod(2, "1x20"), "MembersMissing", 3),
     ("a pod is missing", pod(0, "2x20") + pod(1, "2x20"), "MembersMissing", 2),
     ("a rollout", pod(0, "3x15 2 2 3 2 2"), "MembersMissing", 0),
-    ("only another release has pods", pod(0, "3x20", OTHER), "MembersMissing", 1),
+    ("only another release has pods", pod(0, "3x20", OTHER), "NoNodeServes", 1),
     ("another release is broken", pod(0, "3x20") + pod(0, "1x20", OTHER), "MembersMissing", 0),
     ("a crash", sidecar("0x15 1x4", "Error"), "Restarted", 1),
     ("old crashes", sidecar("3x20", "Error"), "Restarted", 0),
@@ -99,15 +152,4 @@ def rules(tmp_path_factory):
     ("another's disk", disk(20, "data-a-couchdb-1"), "DiskFillsUp", 0),
 )
 def test_an_alert_fires_only_for_our_trouble(promtool, rules, series, name, alerts):
-    """``alerts`` is how many with this name are firing after 20 minutes."""
-    firing = {
-        "expr": f'count(ALERTS{{alertname="CouchDB{name}", alertstate="firing"}}) or vector(0)',
-        "eval_time": "20m",
-        "exp_samples": [{"labels": "{}", "value": alerts}],
-    }
-    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
-    file = rules.with_name("test.yaml")
-    file.write_text(yaml.safe_dump({"rule_files": [rules.name], "tests": [case]}))
-    command = [promtool, "test", "rules", file]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert_firing(promtool, rules, series, f"CouchDB{name}", alerts)
