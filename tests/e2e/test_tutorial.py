@@ -1,7 +1,6 @@
 """Follows docs/tutorial.md and then docs/how-to/helm.md, in a namespace with a company's rules.
 
-This is the only journey with a complete scale-down. Before a procedure that deletes something
-succeeds, it runs once with an earlier step that fails.
+Before a procedure that deletes something succeeds, it runs once with an earlier step that fails.
 """
 
 import json
@@ -13,7 +12,14 @@ import pytest
 
 from tests.e2e.cluster.programs import HELM_3
 from tests.support.cluster.clients import reaches
-from tests.support.cluster.counting import COUNT_VIEW, DOCUMENTS, counting, create, fill
+from tests.support.cluster.counting import (
+    COUNT_VIEW,
+    DOCUMENTS,
+    count_in_each_copy,
+    counting,
+    create,
+    fill,
+)
 from tests.support.manifests.deployments import HELM_GUIDE, values_file, values_on
 from tests.support.manifests.examples import ROOT
 from tests.support.manifests.helm import CLUSTER_CHART, assert_failed, options_for
@@ -76,18 +82,7 @@ def add_indexed_documents(namespace, database):
 
 
 def assert_complete(namespace, database):
-    """Looks into each mapped copy, because a quorum would hide one that lacks documents."""
-    shard_map = namespace.ask(FIRST, f"/_node/_local/_dbs/{database}")
-    name = database + bytes(shard_map["shard_suffix"]).decode()
-    without_the_clients = "_all_docs?start_key=%22d0%22&end_key=%22d1%22"
-    stored = 0
-    for range_, nodes in shard_map["by_range"].items():
-        pods = [node.partition("@")[2].partition(".")[0] for node in nodes]
-        path = f"/_node/_local/shards%2F{range_}%2F{name}/{without_the_clients}"
-        counts = [len(namespace.ask(pod, path)["rows"]) for pod in pods]
-        assert counts == [counts[0]] * 3, (range_, pods)
-        stored += counts[0]
-    assert stored == DOCUMENTS
+    assert count_in_each_copy(namespace, FIRST, database) == DOCUMENTS
     for pod in namespace.pods():
         assert namespace.ask(pod, f"/{database}/{COUNT_VIEW}")["rows"][0]["value"] == DOCUMENTS
 

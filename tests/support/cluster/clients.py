@@ -28,7 +28,8 @@ import itertools, sys, time, requests
 url, databases = sys.argv[1], sys.argv[2:]
 options = {"auth": ("shop", "password-of-the-shop"), "timeout": 20}
 for database in itertools.cycle(databases):
-    name = f"d{time.time_ns()}"
+    partition = "client:" if database == "partitioned" else ""
+    name = f"{partition}d{time.time_ns()}"
     try:
         status = requests.put(f"{url}/{database}/{name}", json={"value": 1}, **options).status_code
     except requests.RequestException as error:
@@ -36,6 +37,7 @@ for database in itertools.cycle(databases):
     print(status, database, name, flush=True)
     time.sleep(0.4)
 """
+"""Keeps writing new documents, in the database ``partitioned`` to the partition ``client``."""
 
 
 def start_pod(namespace, name, pod, script, *arguments):

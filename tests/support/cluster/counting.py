@@ -45,6 +45,33 @@ def fill(namespace, pod, database, copies=3):
     assert sum("rev" in result for result in results) == DOCUMENTS
 
 
+def copies_by_path(namespace, pod, database):
+    """Returns the pods that store each range, by the node-local path of its file."""
+    shard_map = namespace.ask(pod, f"/_node/_local/_dbs/{database}")
+    name = database + bytes(shard_map["shard_suffix"]).decode()
+    return {
+        f"/_node/_local/shards%2F{range_}%2F{name}": [
+            node.partition("@")[2].partition(".")[0] for node in nodes
+        ]
+        for range_, nodes in shard_map["by_range"].items()
+    }
+
+
+def count_in_each_copy(namespace, pod, database):
+    """Counts the documents whose IDs begin with "d0", which leaves out the writing client's.
+
+    Asserts that each range has three copies with the same count, because a quorum would hide a copy
+    that lacks documents.
+    """
+    listing = "_all_docs?start_key=%22d0%22&end_key=%22d1%22"
+    stored = 0
+    for path, pods in copies_by_path(namespace, pod, database).items():
+        counts = [len(namespace.ask(holder, f"{path}/{listing}")["rows"]) for holder in pods]
+        assert counts == [counts[0]] * 3, (path, pods)
+        stored += counts[0]
+    return stored
+
+
 @contextmanager
 def counting(namespace, pod, service, database, has_outage=False):
     """Asserts that no count through a Service is wrong during the block, or right after it.
