@@ -41,7 +41,7 @@ def test_the_chart_and_the_examples_mask_the_same_settings(ours):
 
 @pytest.mark.slow
 def test_we_mask_each_setting_that_the_release_masks(real_home, ours):
-    (file,) = real_home.glob("releases/*/sys.config")
+    (file,) = real_home.glob("lib/config-*/ebin/config.app")
     theirs = masked(file.read_text())
     assert ("admins", "all") in theirs
     assert theirs <= ours
