@@ -7,6 +7,7 @@ with them: its node name, version, zone, Erlang cookie and order of ini files.
 import msgspec
 import pytest
 
+from couchdiscover.couch.releases import NEWEST
 from couchdiscover_sandbox.image import parse_ini, read_startup
 from couchdiscover_sandbox.invocations import in_template
 from couchdiscover_sandbox.kubelet import NotStartedError, PodContext
@@ -170,18 +171,31 @@ def test_variables_and_flags_set_the_node_name_or_crash_the_node(environment, ar
         ("couchdb:3.5.2", "3.5.2"),
         ("docker.io/library/couchdb:3.4", "3.4"),
         ("couchdb:2.3.1", "2.3.1"),
-        ("couchdb", "3.5.2"),
+        ("couchdb", NEWEST),
+        ("couchdb:3.5", NEWEST),
         ("example.com:5000/mirror/couchdb:3.4.3", "3.4.3"),
         ("example.com/docker.io/library/couchdb:2.3.1", "2.3.1"),
         ("example.com/own/couchdb:3.4.3", "3.4.3"),
-        ("example.com/own/couchdb:3.1.0", "3.5.2"),
-        ("example.com/own/couchdb:4.5.0", "3.5.2"),
+        ("example.com/own/couchdb:3.1.0", NEWEST),
+        ("example.com/own/couchdb:4.5.0", NEWEST),
         ("example.com/couchdb:1.0.0-couchdb3.5.2.1", "3.5.2"),
-        ("example.com/fabric-couchdb/couchdb:2.5.4", "3.5.2"),  # the version of another program
+        ("example.com/fabric-couchdb/couchdb:2.5.4", NEWEST),  # the version of another program
     ],
 )
 def test_the_version_comes_from_the_image_tag_or_is_the_default(image, version):
     assert start({}, image=image).version == version
+
+
+@cases(
+    ("short names", "3.5.3", "jwt, cookie", False),
+    ("short names too early", "3.5.2", "jwt, cookie", True),
+    ("mixed too early", "3.5.2", "{chttpd_auth, jwt_authentication_handler}, cookie", True),
+    ("a long name", "3.5.2", "{chttpd_auth, jwt_authentication_handler}", False),
+)
+def test_short_names_of_handlers_crash_an_older_release(version, handlers, crashes):
+    files = {"/opt/couchdb/etc/local.ini": f"[chttpd]\nauthentication_handlers = {handlers}"}
+    crash = start({}, files, image=f"couchdb:{version}").crash
+    assert ("short names" in crash) is crashes
 
 
 @pytest.mark.parametrize(("version", "zone"), [("3.4.3", None), ("3.5.0", None), ("3.5.1", "")])

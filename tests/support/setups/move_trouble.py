@@ -17,8 +17,12 @@ NO_SPACE = Response(500, {"error": "{{badmatch,{error,enospc}},\n [{couch_bt_eng
 ERROR = Response(500, {"error": "error", "reason": "of the test"})
 LEASE = "/_node/_local/_config/couchdiscover/moving"
 VIEW = {"views": {"all": {"map": "function (doc) { emit(doc._id); }"}}}
-WITHOUT_COOKIES = {"authentication_handlers": "{couch_httpd_auth, default_authentication_handler}"}
-"""The section ``chttpd`` or ``httpd`` of nodes that accept no session cookies."""
+WITHOUT_COOKIES = {
+    "authentication_handlers": "{chttpd_auth, default_authentication_handler}, "
+    "{couch_httpd_auth, default_authentication_handler}"
+}
+"""The section ``chttpd`` or ``httpd`` of nodes that accept no session cookies. Since 3.5.3, each
+section ignores the handler of the other's module."""
 
 Matches = Callable[[Request], object]
 
