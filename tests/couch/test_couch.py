@@ -208,7 +208,7 @@ def test_an_error_has_no_stack_trace(api):
         '[{file,"src/mem3_reshard_api.erl"},{line,160}]},{lists,flatmap_1,2,[{file,"lists.erl"}]}]'
     )
     with pytest.raises(ErrorAnswer) as caught:
-        client(api, Response(500, {"error": "unknown_error", "reason": reason})).split_jobs()
+        client(api, Response(500, {"error": "unknown_error", "reason": reason})).reshard_jobs()
     assert caught.value.reason == "{badmatch,{error,not_running}} ..."
 
 

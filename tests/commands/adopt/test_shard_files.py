@@ -176,6 +176,22 @@ def test_shards_are_being_split(make_sandbox, state):
     assert not files_of(sandbox, "couchdb-3", "big")
 
 
+@pytest.mark.parametrize(("kind", "activity"), [("move", "moving"), ("merge", "changing")])
+def test_another_resharding_job_is_not_called_a_split(make_sandbox, kind, activity):
+    """CouchDB's development branch can move shards itself. That database must stay where it is."""
+    sandbox = with_settled_orders(make_sandbox)
+    sandbox.scale(4)
+    form_cluster(sandbox)
+    path = min(files_of(sandbox, "couchdb-0", "orders"))
+    jobs = {"jobs": [{"id": "001-a", "type": kind, "source": path, "job_state": "running"}]}
+    intercept(sandbox, lambda _, r: Response(200, jobs) if r.path == "/_reshard/jobs" else None)
+    checked = run(sandbox, "check").expect(0)
+    drained = run(sandbox, "drain", "--pod=couchdb-0").expect(3)
+    assert f"CouchDB has not finished {activity} its shards" in drained.last_line
+    assert "split" not in checked.err + drained.err
+    assert not files_of(sandbox, "couchdb-3", "orders")
+
+
 @pytest.mark.parametrize(("documents", "purged"), [(0, False), (1, False), (1, True)])
 def test_a_split_half_has_lost_its_documents(make_sandbox, documents, purged):
     """The documents are still in the unsplit file that the split has left behind."""

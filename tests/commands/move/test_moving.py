@@ -481,17 +481,19 @@ def test_a_replication_without_a_database_is_running(make_sandbox):
     assert answered
 
 
-def test_a_split_begins_during_the_wait_for_requests(make_sandbox):
+@pytest.mark.parametrize(("kind", "activity"), [("split", "splitting"), ("move", "moving")])
+def test_a_resharding_job_begins_during_the_wait_for_requests(make_sandbox, kind, activity):
     """The job could later write its new ranges on the drained node into the shard map."""
     sandbox = grown(make_sandbox)
     file = next(path for path in sandbox.node("couchdb-0").volume.shards if "/orders." in path)
-    jobs = Response(200, {"jobs": [{"id": "1", "source": file, "job_state": "running"}]})
+    job = {"id": "1", "type": kind, "source": file, "job_state": "running"}
+    jobs = Response(200, {"jobs": [job]})
     now = sandbox.network.now
     begins_at = now() + 40
     answer_with(sandbox, jobs, lambda r: now() > begins_at and r.path == "/_reshard/jobs")
     ended = run(sandbox, "drain", "--pod=couchdb-0", "--timeout=20s").expect(4)
     assert set(ended.step_kinds) == {"cordon_node", "copy_shards"}
-    assert "splitting the shards of orders" in ended.last_line
+    assert f"{activity} the shards of orders" in ended.last_line
 
 
 def test_the_last_edit_fails_once(make_sandbox):
