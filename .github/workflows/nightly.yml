@@ -1,4 +1,4 @@
-# Each night, runs all tests, and searches for new faults with new seeds.
+# Each night, runs all tests, searches for new faults with new seeds, and looks for a new release of CouchDB.
 name: Nightly
 on:
   schedule:
@@ -35,3 +35,26 @@ jobs:
       - run: .ci/install-zsh
       - run: pip install --quiet '.[test]' ./sandbox
       - run: bash -c "$COMMAND"
+  latest-couchdb:
+    name: The table of releases, with CouchDB's latest image
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      # The tests run inside the image, because its release needs the image's libraries. The tag is not pinned, since
+      # this job exists to notice a new release.
+      - run: |
+          docker run --rm --init --volume "$PWD:/source:ro" --env COUCHDB_HOME=/opt/couchdb \
+            --entrypoint bash docker.io/library/couchdb:latest -c "$SCRIPT"
+        env:
+          SCRIPT: |
+            set -eu
+            apt-get update -qq
+            apt-get install -qq --yes --no-install-recommends python3-venv
+            cp -r /source /tmp/source
+            cd /tmp/source
+            python3 -m venv .venv
+            .venv/bin/pip install --quiet '.[test]' ./sandbox
+            .venv/bin/pytest tests/releases -m real -n 2
