@@ -6,7 +6,7 @@ or the rescue of a late write too slow to finish.
 
 import pytest
 
-from couchdiscover.commands.move.apply import pushes
+from couchdiscover.commands.move.apply import late_writes
 from couchdiscover.couch import reader
 from couchdiscover_sandbox.couchdb.documents import Document
 from tests.support.running.runs import run
