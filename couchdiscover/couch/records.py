@@ -152,6 +152,10 @@ A client's deletion of a database also leaves a deleted revision. If a move's ed
 a database, the move deletes it again. This key tells the move that a deleted revision is only our
 cleanup, and that the database must stay."""
 
+TEMPORARY_KEY = "couchdiscover_temporary"
+"""The JSON key that marks a shard map which belongs to no database, and exists only to make nodes
+create files (``commands/move/apply/new_files.py``)."""
+
 EARLIER_KEY = "couchdiscover_earlier"
 """The key under which a shard map's document stores ``ShardMap.earlier``."""
 

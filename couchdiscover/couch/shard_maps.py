@@ -52,8 +52,13 @@ class ShardMaps(Mapping[str, ShardMap]):
         # These two arrays are indexed by the database's number in the catalog.
         self._group_of = array("I")  # a position in `_groups`
         self._revision_of = array("I")  # the catalog's number for the revision
+        self.temporary: tuple[str, ...] = ()
+        """The IDs of the maps that are left out, because they belong to no database."""
         for shard_map in maps:
-            self._put(shard_map)
+            if shard_map.is_temporary:
+                self.temporary += (shard_map.database,)
+            else:
+                self._put(shard_map)
 
     @classmethod
     def latest(cls, versions: Sequence["ShardMaps"]) -> "ShardMaps":

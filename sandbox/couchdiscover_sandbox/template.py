@@ -4,6 +4,8 @@ import json
 import secrets
 from dataclasses import dataclass, field
 
+from couchdiscover.couch.releases import NEWEST
+
 _TEXT = """
 apiVersion: v1
 kind: Secret
@@ -85,7 +87,7 @@ class Deployment:
     statefulset: str = "couchdb"
     namespace: str = "default"
     domain: str = "cluster.local"
-    version: str = "3.5.2"
+    version: str = NEWEST
     ordinals_start: int = 0
     user: str = "admin"
     password: str = "sandbox password"  # noqa: S105

@@ -12,7 +12,6 @@ it solves two problems:
 A move *fills* a file on a *target* node from the copy on a *source* node. An *entry* is the
 ``NewCopy`` that records this in the shard map, one per range. ``with_new_copies`` adds entries,
 targets and placeholders to a map, and ``redirects_of`` returns the redirects that it then needs.
-If a redirect points at its own node, the copy first needs ``checkpoints_to_itself``.
 
 This module does no I/O.
 
@@ -45,12 +44,10 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from couchdiscover.cluster.copy_states import checkpoint_name
-from couchdiscover.couch.answers import PURGES_CHECKPOINT, UNREACHABLE_SEQ, Document
+from couchdiscover.couch.answers import Document
 from couchdiscover.couch.shards import (
     PLACEHOLDER_SUFFIX,
     Copy,
-    FileInfo,
     NewCopies,
     NewCopy,
     ShardFile,
@@ -62,8 +59,8 @@ REDIRECTS = "mem3.redirects"
 """The section of CouchDB's configuration that redirects internal replication.
 
 Each key is a node name, and whatever would be replicated to that node goes to the node in the value
-instead (src/mem3/src/mem3_sync.erl, ``maybe_redirect``). The replication creates the file if that
-node has none, so CouchDB can fill a file that no client uses.
+instead (src/mem3/src/mem3_sync.erl, ``maybe_redirect``). So CouchDB can fill a file that no
+client uses.
 
 ``_sync_shards`` makes *every* copy replicate to the placeholders of its range. Before 3.5.1, a
 failed replication is retried every 5 s until it succeeds or the node restarts (``is_job_current``).
@@ -182,24 +179,6 @@ def redirects_of(shard_map: ShardMap, running: Collection[str]) -> dict[Copy, Re
         for name, receiver in receivers.items():
             redirects[Copy(name, shard_map.file(range_))] = Redirect(name, placeholder, receiver)
     return redirects
-
-
-def checkpoints_to_itself(copy: Copy, info: FileInfo) -> dict[str, Document]:
-    """Returns two checkpoints, by ID, that make a copy's replication to itself end at once.
-
-    ``apply/redirects.py`` writes them before it redirects a copy to its own node, either to stop a
-    fill or because the copy is alone in its ring. Both claim that the replication has reached
-    ``UNREACHABLE_SEQ`` (2**53), which is beyond any real sequence.
-
-    Without the first, CouchDB looks for the point at which the two files' histories diverge, and
-    crashes because they are identical (src/mem3/src/mem3_rpc.erl, ``compare_rev_epochs``). Without
-    the second, the replication leaves a purge checkpoint behind that makes CouchDB remember all
-    later purges.
-    """
-    return {
-        checkpoint_name(info, info): {"seq": UNREACHABLE_SEQ, "history": {}},
-        f"{PURGES_CHECKPOINT}{info.uuid}-{info.uuid}": purge_checkpoint(copy, UNREACHABLE_SEQ),
-    }
 
 
 def purge_checkpoint(copy: Copy, seq: int) -> Document:

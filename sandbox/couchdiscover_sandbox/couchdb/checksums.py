@@ -9,6 +9,7 @@ reads the setting only when a node starts, it compacts nothing, and a newer shar
 when 3.3 writes to it, whereas on real nodes a read is enough.
 """
 
+from couchdiscover.couch.releases import Behaviour
 from couchdiscover_sandbox.couchdb.member import Member
 from couchdiscover_sandbox.couchdb.volume import File, Volume
 
@@ -17,11 +18,11 @@ def open_volume(node: Member) -> None:
     """Hides or restores data on a starting node's volume, depending on what its release can read.
     Takes the snapshot if the node is about to write its first xxHash checksum."""
     volume = node.volume
-    if node.is_old:
+    if node.has(Behaviour.READS_ONLY_MD5):
         _hide(volume)
         return
     _reveal(volume)
-    default = "true" if node.release >= (3, 5) else "false"
+    default = "true" if node.has(Behaviour.WRITES_XXHASH) else "false"
     writes_xxhash = node.config.get("couchdb", "write_xxhash_checksums", default) == "true"
     if writes_xxhash and volume.md5_state is None:
         volume.md5_state = _copy_files(volume) if node.members else {}

@@ -7,8 +7,9 @@ nodes. They use this base class of ``Node``, so that the imports are not circula
 import secrets
 from collections.abc import Iterable
 
+from couchdiscover.couch.releases import Behaviour
 from couchdiscover_sandbox.couchdb.config import Config
-from couchdiscover_sandbox.couchdb.volume import File, ShardMap, Volume
+from couchdiscover_sandbox.couchdb.volume import SHARD_PATH, File, ShardMap, Volume
 
 NO_NAME = "nonode@nohost"
 """Erlang's name for a node without a name. It connects to no other node."""
@@ -31,17 +32,15 @@ class Member:
         self.started_at = 0.0
         """When the process started, on the network's clock. Decrease it to pretend an uptime."""
 
-    @property
-    def release(self) -> tuple[int, int]:
-        """The first two numbers of the version."""
-        major, minor, *_ = self.version.split(".")
-        return int(major), int(minor)
+    def has(self, behaviour: Behaviour) -> bool:
+        """Whether the node's release behaves so, according to the program's table."""
+        return behaviour.holds_in(self.version)
 
     @property
     def is_old(self) -> bool:
-        """Whether the release is older than 3.4, which changed password hashes and added
-        lockouts."""
-        return self.release < (3, 4)
+        """Whether the release has the old password hashes, and none of the lockouts that came with
+        the new ones."""
+        return not self.has(Behaviour.READS_ALL_PASSWORD_SCHEMES)
 
     @property
     def dbs(self) -> File:
@@ -93,7 +92,22 @@ class Member:
 
     def copy_of(self, shards: ShardMap, hash_range: str) -> File:
         """Returns this node's copy of a range. Like CouchDB, creates a missing file."""
-        return self.volume.shards.setdefault(shards.path(hash_range), File())
+        path = shards.path(hash_range)
+        return self.volume.shards.get(path) or self.create_file(path)
+
+    def create_file(self, path: str) -> File:
+        """Creates a shard file, with the properties of the database that its name belongs to."""
+        match, file = SHARD_PATH.fullmatch(path), File()
+        if match and (document := self.dbs.get(match[2])):
+            file.props = document.winner.body.get("props", {})
+        self.volume.shards[path] = file
+        return file
+
+    def lists(self, name: str, path: str) -> bool:
+        """Whether this node's shard map lists the file ``path`` for the node ``name``."""
+        match = SHARD_PATH.fullmatch(path)
+        shards = self.map_of(match[2]) if match else None
+        return bool(match and shards and (name, path) in shards.near(match[1]))
 
     def create_files(self, names: Iterable[str]) -> None:
         """Creates the missing shard files that the maps of these databases assign to this node.

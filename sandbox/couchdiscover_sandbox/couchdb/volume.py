@@ -103,6 +103,8 @@ class File:
 
     def __init__(self) -> None:
         self.uuid = secrets.token_hex(16)
+        self.props: Json = {}
+        """The properties of its database. The simulator stores them, but has no partitions."""
         self.docs: dict[str, Document] = {}
         self.live: set[str] = set()
         """The ids of the documents that are not deleted."""

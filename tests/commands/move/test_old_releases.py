@@ -162,10 +162,14 @@ def test_a_member_that_replication_does_not_reach_gets_the_shard_maps_directly(
     assert all(other == first for other in others)
 
 
-def test_a_move_on_an_untested_release_goes_on_and_warns_once(make_sandbox):
-    sandbox = form_cluster(make_sandbox(3, version="3.6.0"))
+@pytest.mark.parametrize("command", ["scale --replicas=5", "rebalance", "drain --pod=couchdb-0"])
+@pytest.mark.parametrize("version", ["3.6.0", "3.5.99"])
+def test_a_move_on_an_untested_release_warns_once_before_it_begins(make_sandbox, version, command):
+    sandbox = form_cluster(make_sandbox(3, version=version))
     put(sandbox, "couchdb-0", "/orders?q=4")
     sandbox.scale(4)
-    moved = run(form_cluster(sandbox), "scale", "--replicas=5").expect(0)
+    moved = run(form_cluster(sandbox), *command.split()).expect(0)
     assert any(step["step"] == "copy_shards" for step in moved.json["steps"])
     assert moved.err.count("This release of CouchDB is untested") == 1
+    before, _ = moved.err.split("This release of CouchDB is untested")
+    assert "POST /_node/_local/_dbs/_bulk_docs" not in before, "a shard map was edited first"

@@ -58,7 +58,6 @@ def assert_first_try_succeeded(ended):
 TINY_FAILURES = {
     "the read times out": (reads_orders, Wire((60.0,))),
     "the read fails": (reads_orders, ERROR),
-    "the file is not created": (creates_orders, ERROR),
     "the write times out": (writes_orders, Wire((60.0,))),
     "the write fails": (writes_orders, ERROR),
     "a limit refuses the write": (writes_orders, Response(413, {"error": "document_too_large"})),
@@ -75,6 +74,16 @@ def test_a_tiny_file_that_we_fail_to_copy_is_left_to_couchdb(make_sandbox, match
     assert len(failed) == 1
     assert pushed(ended) == ["orders"]
     assert all(has_equal_copies(sandbox, database) for database in DATABASES)
+
+
+def test_a_tiny_file_that_we_fail_to_create_is_created_again_for_a_push(make_sandbox):
+    sandbox, failures = with_new_node(make_sandbox), [ERROR]
+    intercept(
+        sandbox, lambda _, sent: failures.pop() if failures and creates_orders(sent) else None
+    )
+    ended = run(sandbox, "rebalance")
+    assert_first_try_succeeded(ended)
+    assert pushed(ended) == ["orders"]
 
 
 @pytest.mark.parametrize("seconds_of_pushes", [[0], [0, 4]], ids=["a quick fill", "a slow top-up"])

@@ -23,7 +23,7 @@ SCALE_DOWN = "scale", "--replicas=3", "--timeout=2m"
 @pytest.fixture
 def sandbox(make_sandbox, monkeypatch):
     """A cluster of four nodes, on which reading a single revision is slow."""
-    for module in (reader, pushes):
+    for module in (reader, late_writes):
         monkeypatch.setattr(module, "SINGLE_READS", SINGLE_READS)
     cluster = with_data(make_sandbox, 4)
 

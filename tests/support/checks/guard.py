@@ -126,7 +126,9 @@ class Guard:
             case ["_node", "_local", "_config", "couchdb", "maintenance_mode"]:
                 return self._check_maintenance(node, request)
             case ["_node", "_local", "_config", "ken", "batch_channels" | "incremental_channels"]:
-                return self._check_channels(node, request)
+                return self._check_replaced_value(node, request)
+            case ["_node", "_local", "_config", "mem3", "sync_batch_count"]:
+                return self._check_replaced_value(node, request)
             case ["_node", "_local", "couchdiscover-wake"]:
                 return ""
             case ["_node", "_local", "_config", "couch_peruser", "enable"]:
@@ -239,8 +241,8 @@ class Guard:
         return "" if node.maintenance == "nolb" else UNNECESSARY
 
     @staticmethod
-    def _check_channels(node: Node, request: Request) -> str:
-        """Checks a change of the indexer's limits, which a later run must be able to undo."""
+    def _check_replaced_value(node: Node, request: Request) -> str:
+        """Checks a change of one of CouchDB's limits, which a later run must be able to undo."""
         if request.headers.get(PERSIST) != "false":
             return "the value would outlast a restart"
         note = node.config.get("couchdiscover", request.path.rpartition("/")[2])
@@ -320,6 +322,9 @@ class Guard:
         majorities of the old and the new map overlap.
         """
         known = node.dbs.get(str(document["_id"]))
+        if "." in str(document["_id"]):  # no database has such a name
+            body = known.winner.body if document.get("_deleted") else document
+            return "" if body.get("couchdiscover_temporary") else "it is not marked as temporary"
         if known is not None and document.get("_deleted"):
             return _check_deleted_duplicate(known, document["_rev"])
         old = known.winner.body if known is not None else {}

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from couchdiscover.couch.releases import NEWEST
 from couchdiscover_sandbox.conda import NoBuildError, UnavailableError
 from couchdiscover_sandbox.release import (
     COUCHDB,
@@ -15,8 +16,8 @@ from couchdiscover_sandbox.release import (
     version_of,
 )
 
-SIMULATED = ("3.5.2", "3.4.3", "3.3.3")
-"""The supported versions, newest first. All were recorded."""
+SIMULATED = (NEWEST, "3.4.3", "3.3.3")
+"""One version of each supported minor release, newest first."""
 
 REQUIRE_REAL = "--require-real-nodes"
 """The option of pytest with which a failed download fails tests instead of skipping them."""

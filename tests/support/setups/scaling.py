@@ -80,8 +80,9 @@ def add_late_writes(sandbox: Sandbox, pod: str, count: int) -> str:
     An *old file* is one that the shard map no longer lists for its node. This imitates requests
     that complete right before the restart of a drained pod.
     """
-    files = sandbox.node(pod).volume.shards
-    path = next(path for path in files if "/orders." in path and files[path].docs)
+    node, files = sandbox.node(pod), sandbox.node(pod).volume.shards
+    paths = [path for path in files if "/orders." in path and files[path].docs]
+    path = min(paths, key=lambda path: node.lists(node.name, path))
     names = (f"late{number}" for number in itertools.count())
     own = (name for name in names if has_hash(path.split("/")[1], name, partitioned=False))
     for name in itertools.islice(own, count):

@@ -133,7 +133,7 @@ def _wait_until_replicated(context: MoveContext, databases: Sequence[str]) -> No
         # The edits were written on the first node, so its versions are the ones to reach.
         return [name for name in names if versions[name] != versions[first]]
 
-    _wait_for_maps(context, databases, find_behind)
+    wait_for_maps(context, databases, find_behind)
 
 
 def _put_and_wait_until_used(context: MoveContext, document: Document) -> None:
@@ -149,10 +149,10 @@ def _put_and_wait_until_used(context: MoveContext, document: Document) -> None:
     # earlier edits have been applied.
     find_behind(context.observation.available_names)
     context.first_writer.put_maps([document])
-    _wait_for_maps(context, [database], find_behind)
+    wait_for_maps(context, [database], find_behind)
 
 
-def _wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: FindBehind) -> None:
+def wait_for_maps(context: MoveContext, databases: Sequence[str], find_behind: FindBehind) -> None:
     """Waits until no node is behind. A node that has caught up is not queried again.
 
     The replication of ``_dbs`` can get stuck, so every ``RING_SECONDS`` (20 s), we copy the maps

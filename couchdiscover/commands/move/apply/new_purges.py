@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 from couchdiscover.cluster.copy_states import Reading
 from couchdiscover.commands.move.apply.context import MoveContext
-from couchdiscover.commands.move.apply.files import delete_unmapped
+from couchdiscover.commands.move.apply.files import delete_unmapped, keep_deleted
 from couchdiscover.commands.move.apply.redirects import stop_fills
 from couchdiscover.commands.move.results import warn_of_purges
 from couchdiscover.couch.answers import CouchFailure
@@ -60,4 +60,6 @@ def require_no_purges(context: MoveContext, sources: Mapping[Transfer, Reading])
             context.warn(warn_of_purges([Transfer(source, target)]))
             stop_fills(context.readers, fills.running)
             delete_unmapped(context, target)
+            if Transfer(source, target) in fills.running:
+                keep_deleted(context, [target], set())
             raise CouchFailure(f"{source.file.path} has had a purge, so its copy begins again")

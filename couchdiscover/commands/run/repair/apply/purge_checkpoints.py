@@ -12,7 +12,7 @@ is killed in between, the next run finds the member and repeats both. Correcting
 move would be too early, because replications that are still queued write them again.
 
 Only real members need this treatment. The made-up node names of a shard move never appear in a
-checkpoint, because CouchDB resolves them first (``commands/move/apply/pushes.py``).
+checkpoint, because CouchDB resolves them first (``commands/move/apply/placeholders.py``).
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -28,16 +28,13 @@ from couchdiscover.couch.urls import document_path
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.diagnose import volumes
 from couchdiscover.observe.copies.watch import CONNECTIONS
+from couchdiscover.observe.false_checkpoints import FILES_PER_REPORT, false_checkpoints_in
 from couchdiscover.observe.readers import Readers
 from couchdiscover.output.progress import ReportProgress, Work, report_batches
 
 REPLICATED_FILES = (DBS, ShardFile.of("_nodes"))
 """The files that CouchDB replicates between nodes although they are not shard copies. They have
 purge checkpoints, too, if an administrator has purged a shard map or a member."""
-
-FILES_PER_REPORT = 200
-"""The number of files that are checked between two reports of progress. Each report extends the
-deadline, so that a cluster can have any number of files."""
 
 
 def correct_before_removal(
@@ -78,6 +75,16 @@ def correct_purge_checkpoints(
     members = (observation.all_members | observation.available_names).difference(removed)
     correct = partial(_correct_file, members=members, new_names=volumes.new_names(observation))
     readers.ask_copies(copies, correct).or_raise()
+
+
+def delete_false_checkpoints(
+    writer: NodeWriter, files: Collection[ShardFile], report: ReportProgress
+) -> None:
+    """Deletes what ``observe/false_checkpoints.py`` has found. Raises CouchFailure."""
+    for batch in report_batches(report, Work.PURGE_CHECKPOINTS, files, FILES_PER_REPORT, "files"):
+        for file in batch:
+            for name in false_checkpoints_in(writer, file):
+                writer.delete_local_document(document_path(path_of(file), name))
 
 
 def _correct_file(
