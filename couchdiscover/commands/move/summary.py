@@ -26,6 +26,7 @@ from couchdiscover.commands.move import phases
 from couchdiscover.commands.move.placement import EMPTY_COPY, immovable_databases
 from couchdiscover.commands.move.results import Sizes
 from couchdiscover.commands.move.steps import CopyShard, DropCopy, Move
+from couchdiscover.couch.releases import Behaviour
 from couchdiscover.couch.shards import NodeNames, ShardFile
 from couchdiscover.engine.steps import Step
 from couchdiscover.output.listing import LONGEST, clip, counted, describe_size, join_names
@@ -61,7 +62,9 @@ def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
     restarting = {name for names in restarts_by_round for name in names}
     copied = [move.file for move in forecast.moves if not move.drops]
     gained, lost = _changed_files(observation, forecast)
-    all_lost = chain(*lost.values(), *map(observation.mapped_on, forecast.removed))
+    # A feed continues on another copy only if we can link that to the old one (`apply/feeds.py`).
+    can_link = all(node.has(Behaviour.FEEDS_SURVIVE_REMOVED_COPIES) for node in observation.nodes)
+    unlinked = [*map(observation.mapped_on, forecast.removed), *([] if can_link else lost.values())]
     return PlanSummary(
         pods=_plan_pods(observation, forecast, gained, lost),
         copies_to_copy=len(copied),
@@ -69,8 +72,7 @@ def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
         copies_to_drop=len(forecast.moves) - len(copied),
         restarts=[node.pod for node in observation.nodes if node.name in restarting],
         wait_seconds=_seconds_to_wait(observation, forecast, restarts_by_round),
-        # See `Behaviour.FEEDS_SURVIVE_REMOVED_COPIES`.
-        databases_with_rewinds=len({file.database for file in all_lost}),
+        databases_with_rewinds=len({file.database for file in chain(*unlinked)}),
         notes=_notes(observation),
     )
 

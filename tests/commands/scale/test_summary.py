@@ -10,6 +10,7 @@ from collections import Counter
 import pytest
 
 from couchdiscover.commands.move.phases import REQUEST_SECONDS
+from couchdiscover.couch.releases import Behaviour
 from tests.support.running.runs import form_cluster, on_terminal, run
 from tests.support.setups.move_trouble import interrupt_when_named
 from tests.support.setups.nodes import ask, create_database_on
@@ -49,7 +50,8 @@ def assert_runs_as_planned(sandbox, command, waits):
     before = stored_copies(sandbox)
     ended = run(sandbox, *command.split()).expect(0)
     losing_copies = {database for database, _, _ in before - stored_copies(sandbox)}
-    assert summary["databases_with_rewinds"] == len(losing_copies)
+    can_link = sandbox.node("couchdb-0").has(Behaviour.FEEDS_SURVIVE_REMOVED_COPIES)
+    assert summary["databases_with_rewinds"] == (0 if can_link else len(losing_copies))
     assert "summary" not in ended.json
     assert Counter({pod["pod"]: pod["copies_after"] for pod in pods}) == copies_by_pod(sandbox)
     assert summary["restarts"] == sorted({*targets(ended, "restart_node")})
@@ -121,8 +123,10 @@ def test_the_waits_include_a_slow_readiness_probe(make_sandbox):
     assert period * failures + REQUEST_SECONDS <= waits <= simulated_seconds
 
 
-def test_the_summary_warns_of_feeds_only_if_copies_leave(make_sandbox):
-    sandbox, words = with_data(make_sandbox, 3), ("scale", "--replicas=4", "--dry-run", AS_TEXT)
+def test_the_summary_warns_of_feeds_only_if_copies_leave_an_older_release(make_sandbox):
+    words = ("scale", "--replicas=4", "--dry-run", AS_TEXT)
+    assert "Feeds:" not in run(with_data(make_sandbox, 3), *words).expect(3).out
+    sandbox = with_data(make_sandbox, 3, version="3.5.2")
     assert "Feeds:    `_changes` could start again from zero in " in run(sandbox, *words).out
     assert "Feeds:" not in run(sandbox, *words, "--no-rebalance").out
 
