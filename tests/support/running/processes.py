@@ -99,9 +99,15 @@ class Result:
         return [step["step"] for step in self.json["steps"]]
 
     @property
-    def problems(self) -> dict[str, str]:
+    def all_problems(self) -> dict[str, str]:
         """The severity of each problem in the result, by key."""
         return {problem["reason"]: problem["severity"] for problem in self.json["problems"]}
+
+    @property
+    def problems(self) -> dict[str, str]:
+        """Like ``all_problems``, without the note that even a healthy cluster of an older release
+        gets, so that a test can expect the same problems with each release."""
+        return {key: each for key, each in self.all_problems.items() if key != "couchdb_vulnerable"}
 
     @property
     def last_line(self) -> str:

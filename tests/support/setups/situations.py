@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from unittest.mock import patch
 
+from couchdiscover.couch.releases import NEWEST
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.http import Response
 from tests.support.checks.advice import APPLICATION, file_address, succeed
@@ -279,7 +280,7 @@ def a_release_that_is_not_supported(make):
     sandbox = make(2, version="2.3.1")
     yield sandbox
     for pod in sandbox.pods:
-        sandbox.upgrade(pod, "3.5.2")
+        sandbox.upgrade(pod, NEWEST)
 
 
 @situation("couchdb_untested", (0, 0, 0, 0))
@@ -287,8 +288,16 @@ def a_release_after_the_tested_ones(make):
     sandbox = make_cluster(make, version="3.6.0")
     yield sandbox
     for pod in sandbox.pods:
-        sandbox.upgrade(pod, "3.5.2")
+        sandbox.upgrade(pod, NEWEST)
     run(sandbox).expect(0)
+
+
+@situation("couchdb_vulnerable", WARNS)
+def a_release_with_published_vulnerabilities(make):
+    sandbox = make_cluster(make, version="3.5.2")
+    yield sandbox
+    for pod in sandbox.pods:
+        sandbox.upgrade(pod, NEWEST)
 
 
 @situation("records_newer", (0, 0, 0, 2))
@@ -304,7 +313,7 @@ def a_rollback_of_one_pod(make):
     sandbox = make_cluster(make)
     sandbox.upgrade("couchdb-1", "3.3.3")
     yield sandbox
-    sandbox.upgrade("couchdb-1", "3.5.2")
+    sandbox.upgrade("couchdb-1", NEWEST)
 
 
 @situation("credentials_refused", (5, 0, 5, 5), pod_name="couchdb-0")
@@ -688,7 +697,7 @@ def replications_that_are_held(make):
     run(sandbox, "adopt", "--replications=start").expect(0)
 
 
-@situation("session_secrets_differ", FAILS_EXCEPT_WAIT)
+@situation("session_secrets_differ", FAILS_EXCEPT_WAIT, also=["couchdb_vulnerable"])
 def a_new_secret_on_one_pod(make):
     sandbox = make_cluster(make, version="3.4.3")
     sandbox.rotate(secret="another-secret-of-the-test")
@@ -822,13 +831,13 @@ def the_last_copies_were_lost(make):
     assert "shards_lost" not in run(sandbox, "check").problems
 
 
-@situation("versions_differ", WARNS)
+@situation("versions_differ", WARNS, also=["couchdb_vulnerable"])
 def an_upgrade_under_way(make):
     sandbox = make_cluster(make, version="3.4.3")
-    sandbox.upgrade("couchdb-1", "3.5.2")
+    sandbox.upgrade("couchdb-1", NEWEST)
     yield form_cluster(sandbox)
     for pod in ("couchdb-0", "couchdb-2"):
-        sandbox.upgrade(pod, "3.5.2")
+        sandbox.upgrade(pod, NEWEST)
 
 
 @situation("administrators_differ", WARNS)
