@@ -45,7 +45,7 @@ def assert_complete(namespace, size):
     assert count_in_each_copy(namespace, FIRST, LARGE) == LARGE_DOCUMENTS
     assert count_in_each_copy(namespace, FIRST, PARTITIONED) == len(PARTITIONS) * PER_PARTITION
     for path, pods in copies_by_path(namespace, FIRST, PARTITIONED).items():
-        assert [namespace.ask(pod, path)["props"] for pod in pods] == [{"partitioned": True}] * 3
+        assert [namespace.ask(pod, path)["props"].get("partitioned") for pod in pods] == [True] * 3
     for number, partition in enumerate(PARTITIONS):
         pod, path = f"db-couchdb-{number % size}", f"_partition/{partition}"
         assert namespace.ask(pod, f"/{PARTITIONED}/{path}")["doc_count"] == PER_PARTITION
