@@ -15,6 +15,7 @@ from couchdiscover.cluster.nodes import SECRET, Config, MemberSettings, Node, Un
 from couchdiscover.cluster.observation import Memory, Observation
 from couchdiscover.couch.answers import SetupState
 from couchdiscover.couch.file_sets import FileSet
+from couchdiscover.couch.releases import NEWEST
 from couchdiscover.couch.shard_maps import ShardMaps
 from couchdiscover.couch.shards import Copy, ShardFile, ShardMap
 from couchdiscover.kube.topology import Pod, Topology, Volume
@@ -62,7 +63,7 @@ def node(ordinal: int, *others: int | str, maps: Iterable[ShardMap] = (), **chan
         "pod": f"couchdb-{ordinal}",
         "address": Address(f"10.0.0.{ordinal}", 5984),
         "name": own,
-        "version": "3.5.2",
+        "version": NEWEST,
         "state": SetupState.ENABLED,
         "connected": frozenset(members) - {DEAD},
         "members": frozenset(members),
