@@ -17,7 +17,6 @@ from tools.pages import terminal_picture
 
 USUAL = {"COUCHDISCOVER_LOG_LEVEL": "", "COUCHDISCOVER_OUTPUT": ""}
 COLOUR = re.compile(r"\x1b\[\d+m")
-VERSION = re.compile(r"3\.\d+\.\d+")
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:]+Z ")
 
 
@@ -109,10 +108,7 @@ def test_the_readmes_picture_shows_what_check_prints(make_sandbox):
     printed = terminal_picture.words_in(
         terminal_picture.draw(terminal_picture.record(make_sandbox(3)))
     )
-    # The picture is drawn with real nodes, which can have another version than simulated ones.
-    assert VERSION.sub("", " ".join(shown)) == VERSION.sub("", " ".join(printed)), (
-        "Run `nox -s pages`."
-    )
+    assert shown == printed, "Run `nox -s pages`."
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(7, id="more pods than the last line names")])

@@ -1,8 +1,7 @@
-"""Draws the README's picture of ``couchdiscover check`` from the output of a real run.
+"""Draws the README's picture of ``couchdiscover check`` from the command's output.
 
-``nox -s pages`` starts real CouchDB nodes, runs the command on a pseudo-terminal, and converts what
-it prints to SVG. A test repeats this with simulated nodes, so that it notices when the program's
-output no longer matches the picture.
+``nox -s pages`` runs the command on a pseudo-terminal, and converts what it prints to SVG. A test
+repeats this, so that it notices when the program's output no longer matches the picture.
 """
 
 import io
@@ -14,9 +13,8 @@ from rich.terminal_theme import DIMMED_MONOKAI
 from rich.text import Text
 
 from couchdiscover.output.report import DOCS
-from couchdiscover_sandbox.release import chosen_homes, download_couchdb
 from tests.support.manifests.examples import ROOT
-from tests.support.running.processes import REAL_PASSWORD
+from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import form_cluster, on_terminal, run
 from tests.support.setups.nodes import create_documents
 from tests.support.setups.sandbox import Sandbox
@@ -57,9 +55,9 @@ def words_in(picture: str) -> list[str]:
 
 
 def main() -> None:
-    """Updates the picture. It uses the release in COUCHDB_HOME, or else conda-forge's."""
-    home = next(iter(chosen_homes()), None) or download_couchdb(print)
-    with Sandbox(3, real=home, password=REAL_PASSWORD) as sandbox:
+    """Updates the picture. The nodes are simulated, because the only release that we can download
+    is an old one, whose vulnerabilities ``check`` would mention."""
+    with Sandbox(3, password=PASSWORD) as sandbox:
         PICTURE.write_text(draw(record(sandbox)))
 
 
