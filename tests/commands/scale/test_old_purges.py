@@ -9,6 +9,7 @@ import signal
 
 import pytest
 
+from couchdiscover.couch.releases import Behaviour
 from couchdiscover.net.workers import batches
 from tests.support.histories.moving import BEFORE_SHARD_FILE
 from tests.support.manifests.examples import ROOT
@@ -235,6 +236,7 @@ def test_rebuilding_a_view_returns_a_document_that_a_purge_has_hidden(real_sandb
     view = "/orders/_design/reports/_view/by_date"
     assert ask(sandbox, FIRST, view)["total_rows"] == len(RETURNING)
     purge(sandbox, "orders", [(RETURNING[0], [f"1-{'0' * 32}"])])  # like one that CouchDB repeats
-    assert ask(sandbox, FIRST, view)["total_rows"] == len(RETURNING) - 1
+    is_hidden = Behaviour.EMPTY_PURGES_EMPTY_VIEWS.holds_in(ask(sandbox, FIRST, "/")["version"])
+    assert ask(sandbox, FIRST, view)["total_rows"] == len(RETURNING) - is_hidden
     output = Operator(sandbox, tmp_path).type(block_of(ROOT / PAGE, "url="))
     assert json_values(output)[-1]["total_rows"] == len(RETURNING)
