@@ -13,29 +13,7 @@ A move *fills* a file on a *target* node from the copy on a *source* node. An *e
 ``NewCopy`` that records this in the shard map, one per range. ``with_new_copies`` adds entries,
 targets and placeholders to a map, and ``redirects_of`` returns the redirects that it then needs.
 
-This module does no I/O.
-
-Moves rely on ``REDIRECTS``, ``QUORUM_RANGE`` and the following undocumented behaviour, all tested
-with CouchDB 3.3.1 and 3.5.2. For a newer release, run ``pytest -m "real and moves"`` on it. The
-paths are relative to CouchDB's src/.
-
-* A shard file is a database of its node, at ``/_node/_local/shards%2F…``, and
-  ``X-Couch-Persist: false`` keeps a setting in memory until the node restarts
-  (chttpd/src/chttpd_node.erl).
-* The indexer also builds files that no shard map lists, but pauses for 60 s if a file changes
-  during a build (ken/src/ken_server.erl).
-* A shard map may have additional fields, and nodes apply the changes of ``_dbs`` in order
-  (mem3/src/mem3_shards.erl).
-* A change of ``_purged_infos_limit`` reaches the copies even if a placeholder makes the request
-  fail (fabric/src/fabric_db_meta.erl). So we can set it while the map still records the move.
-* The checkpoints of internal replication are local documents that contain the source's sequence.
-  A purge checkpoint has a node name in ``target``, and 3.5.2 raises an error for a name that it
-  has not seen since it started (mem3/src/mem3_rep.erl).
-* A compaction keeps the purges that any checkpoint ``purge-mem3-…`` has not reached, if its
-  ``target`` is in the shard map (couch/src/couch_db.erl).
-* ``"decom": true`` in ``_nodes`` keeps new databases off a member (mem3/src/mem3.erl).
-* A session cookie is a signature of the user and a time, so we can sign one that expires after
-  seconds (couch/src/couch_httpd_auth.erl).
+This module does no I/O. The undocumented behaviour on which moves rely is in ``couch/releases.py``.
 """
 
 import zlib

@@ -5,7 +5,9 @@ Internal replication cannot be relied on to create a file that no shard map list
 properties, so the file of a partitioned database would get wrong indexes.
 
 A node does create the files that a new shard map lists for it, with the properties of the database
-that the *file's* name belongs to. So we write a *temporary map* that results in the same file name.
+that the *file's* name belongs to (``Behaviour.MAPS_CREATE_FILES_OF_OTHER_DATABASES``). So we write
+a *temporary map* that results in the same file name.
+
 For example, a map with the ID ``orders.1799507303`` and no suffix makes a node create
 ``shards/00000000-ffffffff/orders.1799507303``, with the properties of ``orders``. Requests to
 ``orders`` never see that map, and no database can have a dot in its name.
