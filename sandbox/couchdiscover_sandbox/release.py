@@ -1,7 +1,6 @@
 """Finds a CouchDB release for real nodes: in COUCHDB_HOME, or as a download from conda-forge."""
 
 import os
-import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -100,12 +99,3 @@ def version_of(home: Path) -> str:
     """Returns the version of the release in a folder, "" if it is unknown."""
     applications = sorted((home / "lib").glob("couch-[0-9]*"))
     return applications[-1].name.removeprefix("couch-") if applications else ""
-
-
-def is_older(version: str, other: str) -> bool:
-    """Whether a version such as ``3.3.1`` is older than another. An unknown one ("") is not."""
-    return bool(version) and _numbers(version) < _numbers(other)
-
-
-def _numbers(version: str) -> list[int]:
-    return [int(number) for number in re.findall(r"[0-9]+", version)[:3]]

@@ -229,6 +229,12 @@ def locks_accounts(lab: Lab) -> bool:
 
 
 @probe
+def reads_the_zone_variable(lab: Lab) -> bool:
+    with lab.apart(pod_options={"couchdb-0": {"arguments": ["-env COUCHDB_ZONE north"]}}) as own:
+        return own.a.ask(f"/_node/_local/_nodes/{own.a.name}").get("zone") == "north"
+
+
+@probe
 def short_handler_names(lab: Lab) -> bool:
     try:
         with lab.apart(ini={"chttpd": {"authentication_handlers": "cookie, default"}}) as own:

@@ -38,8 +38,7 @@ class Member:
 
     @property
     def is_old(self) -> bool:
-        """Whether the release has the old password hashes, and none of the lockouts that came with
-        the new ones."""
+        """Whether the release knows only the old password hashes."""
         return not self.has(Behaviour.READS_ALL_PASSWORD_SCHEMES)
 
     @property

@@ -6,13 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from couchdiscover.couch.releases import NEWEST
+from couchdiscover.couch.releases import NEWEST, Behaviour
 from couchdiscover_sandbox.conda import NoBuildError, UnavailableError
 from couchdiscover_sandbox.release import (
     COUCHDB,
     chosen_homes,
     download_couchdb,
-    is_older,
     version_of,
 )
 
@@ -53,13 +52,15 @@ def real_releases() -> list[RealRelease]:
 
 def real_3_3(config: pytest.Config) -> Path:
     """Returns the folder of CouchDB 3.3: from COUCHDB_HOME, or else that of conda-forge."""
-    old = [release for release in real_releases() if is_older(release.version, "3.4")]
+    old = [
+        release for release in real_releases() if Behaviour.READS_ONLY_MD5.holds_in(release.version)
+    ]
     return (old[0] if old else RealRelease(COUCHDB.version)).find_home(config)
 
 
 def real_3_5() -> Path:
     """Returns the folder of CouchDB 3.5 from COUCHDB_HOME, or skips the test."""
-    new = [home for home in chosen_homes() if not is_older(version_of(home), "3.5")]
+    new = [home for home in chosen_homes() if Behaviour.WRITES_XXHASH.holds_in(version_of(home))]
     if not new:
         pytest.skip("needs CouchDB 3.5. Set COUCHDB_HOME to its folder")
     return new[0]
