@@ -204,7 +204,7 @@ def test_real_feeds_continue_when_ranges_move_away_and_back(real_sandbox, option
         )
         move(sandbox, *words, "--pod=couchdb-2")
         after_one_move = quiet.read(FIRST, quiet.since)[0]
-        move(sandbox, "drain", "--cancel")
+        move(sandbox, "drain", "--cancel", "--allow-one-copy")
         move(sandbox, *words, f"--pod={paths_by_pod(sandbox, 'quiet')[0][0]}")
     finally:
         for client in clients:

@@ -311,7 +311,7 @@ def test_finish_a_move_whose_source_is_gone(make_sandbox):
 
 
 def test_where_copies_are_stuck_is_said_in_time(make_sandbox, monkeypatch):
-    """The timeout names the pod whose copies make no progress, as on a full disk.
+    """The last line names the pod whose copies make no progress, as on a full disk.
 
     It must not name only the other member, which was down at first.
     """
@@ -320,8 +320,8 @@ def test_where_copies_are_stuck_is_said_in_time(make_sandbox, monkeypatch):
     sandbox.stop("couchdb-1")
     sandbox.pause_replication("couchdb-3")
     call_after_requests(sandbox, "/", lambda: sandbox.start("couchdb-1"), 40)
-    ended = run(sandbox, "rebalance").expect(4)
-    assert ended.json["elapsed_seconds"] < 330
+    ended = run(sandbox, "rebalance").expect(3, "does not begin to replicate")
+    assert ended.json["elapsed_seconds"] < 120
     assert "couchdb-3" in ended.last_line
     assert "255.255.255.255" not in str(ask(sandbox, "couchdb-0", MAP))
     signs = [each.time for each in sandbox.writes() if each.path.endswith("/couchdiscover/moving")]
@@ -517,7 +517,7 @@ def test_progress_is_shown_before_all_copies_are_filled(make_sandbox, monkeypatc
         create_documents(sandbox, "couchdb-0", f"orders-{number}")
     sandbox.scale(5)
     form_cluster(sandbox).pause_replication("couchdb-3")
-    ended = run(sandbox, "rebalance", "--timeout=45s").expect(4)
+    ended = run(sandbox, "rebalance").expect(3, "does not begin to replicate")
     lines = re.findall(r"copying: (\d+) kB left(, \d+ kB/s, about \d+ min)?", ended.err)
     (first, _), *_, (last, rate) = lines
     assert 0 < int(last) < int(first)

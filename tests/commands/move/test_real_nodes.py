@@ -46,7 +46,7 @@ def test_a_busy_document_stays_deleted_while_its_copy_waits_for_a_larger_one(rea
     configure(sandbox, sandbox.pods, "mem3/sync_batch_size", "1")
     copies = [f"{paths_by_pod(sandbox, name)[0][1]}/busy" for name in databases]
 
-    moving = start(sandbox, "rebalance")
+    moving = start(sandbox, "rebalance", TEST_PATCHES="end_pushes_early")
     wait_until(lambda: all(send_request(sandbox, THIRD, copy).ok for copy in copies), pause=0.5)
     time.sleep(SETTLED_SECONDS)
     for name in databases:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import pushed_seq
 from couchdiscover.commands.move import phases, seeding
-from couchdiscover.commands.move.apply import copies, file_copy, maps, seeds
+from couchdiscover.commands.move.apply import copies, file_copy, maps, placeholders, seeds
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.shards import Copy, FileInfo
@@ -31,6 +31,11 @@ def expect_short_requests() -> None:
     """Shortens the wait for old requests to a quarter."""
     phases.REQUEST_SECONDS /= 4
     phases.RESTART_SECONDS /= 4
+
+
+def end_pushes_early() -> None:
+    """Keeps a fill's pushes short, so that they soon read a changed ``sync_batch_size``."""
+    placeholders.MOST_CHANGES = 200
 
 
 def audit_checkpoints() -> None:

@@ -40,6 +40,9 @@ PLACEHOLDER_SECONDS = 4.0
 BEGIN_PAUSE = 0.1
 """The seconds between two checks whether the pushes have begun."""
 
+POLLED_FILES = 5
+"""How many targets such a check reads, once the first push has begun."""
+
 
 def sync_shards(context: MoveContext, transfers: Collection[Transfer]) -> None:
     """Starts internal replication by sending ``_sync_shards`` for each database.
@@ -55,10 +58,11 @@ def sync_shards(context: MoveContext, transfers: Collection[Transfer]) -> None:
     context.readers.ask_databases(node_for, lambda node, name: NodeWriter(node).sync_shards(name))
 
 
-def start_fills(context: MoveContext, reached: Seqs, sources: Readings) -> bool:
-    """Starts pushes to existing, unmapped targets. Returns whether any target has changed.
+def start_fills(context: MoveContext, reached: Seqs, sources: Readings) -> float | None:
+    """Starts pushes to existing, unmapped targets.
 
-    ``reached`` says how far each push has come, and ``sources`` are recent readings.
+    ``reached`` says how far each push has come, and ``sources`` are recent readings. Returns after
+    how many seconds the first target has changed, or None if none has.
     """
     new_copies = {
         source.file: NewCopy(source.node, fill_placeholder(source.node, target.node))
@@ -109,16 +113,23 @@ def _file_sizes(context: MoveContext, copies: Collection[Copy]) -> dict[Copy, in
     return {copy: info.file_size for copy, info in infos.items()}
 
 
-def _wait_until_begun(context: MoveContext, sizes: Mapping[Copy, int]) -> bool:
-    """Waits a few seconds at most until all these files have changed. Returns whether any has.
+def _wait_until_begun(context: MoveContext, sizes: Mapping[Copy, int]) -> float | None:
+    """Waits a few seconds at most until all these files have changed.
 
-    We write nothing to the files meanwhile, so only a push can have changed them.
+    We write nothing to the files meanwhile, so only a push can have changed them. Returns after how
+    many seconds the first one did, or None if none did.
     """
+    clock, unchanged, first = context.clock, [*sizes], None
     # The rest of the time is for removing the placeholders.
     seconds = min(PLACEHOLDER_SECONDS, context.readers.pool.deadline.seconds_left / 2)
-    ends_at, unchanged = context.clock.now() + seconds, [*sizes]
-    while unchanged and context.clock.now() < ends_at:
-        context.clock.sleep(BEGIN_PAUSE)
-        present = _file_sizes(context, unchanged)
-        unchanged = [copy for copy in unchanged if present[copy] == sizes[copy]]
-    return len(unchanged) < len(sizes)
+    began = clock.now()
+    while unchanged and clock.now() < began + seconds:
+        # Reading hundreds of files again and again would slow the pushes down.
+        polled = unchanged if first is None else unchanged[:POLLED_FILES]
+        present = _file_sizes(context, polled)
+        if changed := {copy for copy in polled if present[copy] != sizes[copy]}:
+            first = clock.now() - began if first is None else first
+            unchanged = [copy for copy in unchanged if copy not in changed]
+        if len(changed) < len(polled):
+            clock.sleep(BEGIN_PAUSE)
+    return first
