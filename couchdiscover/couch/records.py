@@ -138,6 +138,22 @@ class RestartRecord(Struct, frozen=True):
     """When the record was written, in Unix seconds by the node's own clock."""
 
 
+# --- a local document in a shard file ---
+
+
+class PurgeNote(Struct, frozen=True):
+    """Our note in a copy that has had purges, and is about to leave the shard map.
+
+    If a copy that stays still has the same purge sequence later, it cannot have purged a revision
+    that the old file has received after ``update_seq``.
+    """
+
+    update_seq: int
+    purge_seqs: Mapping[str, int]
+    """The purge sequences of the range's other copies, by their UUIDs."""
+    version: int = VERSION
+
+
 # --- keys in a shard map ---
 
 MOVES_KEY = "couchdiscover"

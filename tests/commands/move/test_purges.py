@@ -6,6 +6,7 @@ misses a purge, a move says that the purges are forgotten when they are not, or 
 """
 
 import json
+from functools import partial
 from itertools import count
 
 import pytest
@@ -276,8 +277,11 @@ def test_a_document_that_a_purge_has_overtaken_in_the_fill_reaches_the_new_copy(
 
 @pytest.mark.slow
 def test_an_old_file_sends_no_purge_to_a_later_copy(make_sandbox):
-    """A slow request writes to the file of a dropped copy, when the range has moved on."""
-    sandbox = before_a_third_copy(make_sandbox, purges=0)
+    """A slow request writes to the file of a dropped copy, when the range has moved on.
+
+    Only releases before 3.5.4 replicate from such a file.
+    """
+    sandbox = before_a_third_copy(partial(make_sandbox, version="3.5.2"), purges=0)
     run(sandbox, "rebalance").expect(0)
     purge(sandbox, "d0")
     write(sandbox, "orders", [0])

@@ -120,16 +120,22 @@ def test_refused_late_writes_end_the_drain_at_once(make_sandbox):
     assert_data_on(sandbox, 3, late_writes=2)
 
 
-def test_a_write_that_couchdb_is_about_to_push_is_not_refused():
-    with SCALING.after("replicas=4 slow=1: before 3; purge a; wait") as actions:
-        late, network = write_late(actions), actions.cluster.network
-        node = actions.cluster.node("couchdb-3")
-        for path in node.volume.shards:
-            network.replication.written(node.name, path)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(phases, "REQUEST_SECONDS", 0.0)
-            assert drain_again(actions) == 0
+@pytest.mark.in_ci
+def test_a_late_write_is_saved_if_all_purges_were_earlier():
+    with SCALING.after("replicas=4: purge a; wait; before 3") as actions:
+        late = write_late(actions)
+        assert drain_again(actions) == 0
         assert are_saved(actions, late)
+
+
+@pytest.mark.in_ci
+def test_a_late_write_that_was_purged_after_those_does_not_return():
+    with SCALING.after("replicas=4: purge a; wait; before 3") as actions:
+        late = write_late(actions, also_to=3)
+        for name in late:
+            actions.ledger.ask("couchdb-0", "POST", "/a/_purge", {name: [f"1-{'a' * 32}"]})
+        assert drain_again(actions) == 6
+        assert not any(name in file.docs for name in late for file in mapped(actions, name))
 
 
 # --- what the copies have forgotten ---

@@ -7,13 +7,27 @@ just the revisions that ``old_files.py`` finds to be safe.
 
 from collections.abc import Iterator
 
+from msgspec import to_builtins
+
 from couchdiscover.commands.move.apply.context import MoveContext
-from couchdiscover.commands.move.old_files import compare_old_file
+from couchdiscover.commands.move.old_files import PURGE_NOTE, compare_old_file
 from couchdiscover.couch.answers import Revisions
-from couchdiscover.couch.reader import SINGLE_READS
-from couchdiscover.couch.shards import Transfer
+from couchdiscover.couch.reader import SINGLE_READS, NodeReader
+from couchdiscover.couch.records import PurgeNote
+from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.net.workers import batches
+
+
+def note_purges(context: MoveContext, copy: Copy) -> None:
+    """Writes the ``PurgeNote`` into a copy that is about to leave. Raises CouchFailure."""
+    others = {*context.observation.available_copies(copy.file)} - {copy}
+    infos = context.readers.ask_copies(others, NodeReader.file_info).or_raise().values()
+    writer = context.writer(copy.node)
+    # The update sequence is read last, so that whatever follows it is later than these purges.
+    update_seq = writer.file_info(copy.file).update_seq
+    note = PurgeNote(update_seq, {info.uuid: info.purge_seq for info in infos})
+    writer.put_in_file(copy.file, PURGE_NOTE, to_builtins(note))
 
 
 def copy_late_writes(context: MoveContext, transfer: Transfer) -> bool:
