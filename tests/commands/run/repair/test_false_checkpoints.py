@@ -16,9 +16,11 @@ FIRST, MARKER = "couchdb-0", "/_node/_local/_dbs/_local/couchdiscover"
 
 
 def as_left_by_a_move(sandbox):
-    """Adds the database ``moved`` with such checkpoints, and makes the volume markers older."""
+    """Adds the database ``moved`` with such checkpoints, and makes the volume markers older.
+
+    The move has ended before its first edit of the shard map.
+    """
     put(form_cluster(sandbox), FIRST, "/moved?q=1")
-    put(sandbox, FIRST, "/_node/_local/_dbs/moved", ask(sandbox, FIRST, "/_node/_local/_dbs/moved"))
     for pod, path in paths_by_pod(sandbox, "moved"):
         info = ask(sandbox, pod, path)
         for number, node in enumerate(sandbox.nodes.values()):
@@ -63,10 +65,31 @@ def test_a_volume_is_searched_only_once(make_sandbox):
     assert searches(run(sandbox).expect(0, written=set())) == 0
 
 
+def test_a_volume_without_a_marker_is_searched_where_a_shard_map_was_edited(make_sandbox):
+    sandbox, path = as_left_by_a_move(make_sandbox(3)), "/_node/_local/_dbs/moved"
+    put(sandbox, FIRST, path, ask(sandbox, FIRST, path))
+    for pod in sandbox.pods:
+        ask(sandbox, pod, MARKER, "DELETE")
+    run(sandbox).expect(0)
+    assert with_false_checkpoints(sandbox) == set()
+
+
+def test_a_missed_request_is_repeated_at_once(make_sandbox):
+    sandbox, failures = as_left_by_a_move(make_sandbox(3)), [ERROR] * 15
+
+    def fail(_, request):
+        is_search = "purge-mem3-~" in request.query.get("endkey", "")
+        return failures.pop() if is_search and failures else None
+
+    intercept(sandbox, fail)
+    run(sandbox).expect(0)
+    assert (failures, with_false_checkpoints(sandbox)) == ([], set())
+
+
 def test_a_file_that_cannot_be_read_is_searched_by_the_next_run(make_sandbox):
     sandbox = as_left_by_a_move(make_sandbox(3))
     answer_with(sandbox, ERROR, lambda sent: "purge-mem3-~" in sent.query.get("endkey", ""))
-    run(sandbox).expect(0)
+    assert "could still have false purge checkpoints" in run(sandbox).expect(0).err
     sandbox.intercept = None
     run(sandbox).expect(0)
     assert with_false_checkpoints(sandbox) == set()
@@ -78,7 +101,9 @@ def test_only_its_own_checkpoints_hold_a_pod_back(make_sandbox, failing, code):
     intercept(
         sandbox, lambda pod, sent: ERROR if (pod, sent.method) == (failing, "DELETE") else None
     )
-    run(sandbox, "--timeout=10s", pod="couchdb-2").expect(code)
+    assert (
+        "false purge checkpoints" in run(sandbox, "--timeout=20s", pod="couchdb-2").expect(code).err
+    )
     assert with_false_checkpoints(sandbox) == {failing}
 
 

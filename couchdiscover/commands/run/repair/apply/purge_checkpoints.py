@@ -81,7 +81,7 @@ def delete_false_checkpoints(
     writer: NodeWriter, files: Collection[ShardFile], report: ReportProgress
 ) -> None:
     """Deletes what ``observe/false_checkpoints.py`` has found. Raises CouchFailure."""
-    for batch in report_batches(report, Work.PURGE_CHECKPOINTS, files, FILES_PER_REPORT, "files"):
+    for batch in report_batches(report, Work.DELETING, files, FILES_PER_REPORT, "files"):
         for file in batch:
             for name in false_checkpoints_in(writer, file):
                 writer.delete_local_document(document_path(path_of(file), name))
