@@ -6,6 +6,7 @@ import pytest
 
 from couchdiscover.commands.move.apply import placeholders, pushes
 from couchdiscover.couch.releases import NEWEST
+from couchdiscover_sandbox.couchdb import replication
 from couchdiscover_sandbox.couchdb.documents import Document
 from couchdiscover_sandbox.http import Response
 from tests.support.checks.guard import Guard, run_and_kill
@@ -97,6 +98,12 @@ def test_a_fill_that_never_begins_ends_with_the_release(
     assert "again" not in ended.last_line
     assert ended.json["elapsed_seconds"] < 60, "in simulated time"
     assert "255.255.255.255" not in str(ask(sandbox, SOURCE, "/orders/_shards"))
+
+
+def test_a_push_that_waits_long_in_the_queue_gets_its_turn(make_sandbox, monkeypatch):
+    sandbox = before_a_fill(make_sandbox, 600)
+    monkeypatch.setattr(replication, "SYNC_SHARDS", 10 / sandbox.network.pace)
+    assert starts(run(sandbox, "rebalance").expect(0)) > 1
 
 
 def test_a_source_that_is_busy_with_other_pushes_is_waited_for(make_sandbox, monkeypatch):

@@ -79,7 +79,7 @@ def link_feeds(context: MoveContext, transfers: Collection[Transfer]) -> list[Hi
         for old, file in files.items()
         for copy in context.observation.available_copies(old.file)
         if copy != old
-        # With no write since the fill began, CouchDB's last entry is usually all that a peer needs.
+        # A peer needs links only after a write during the move, or if CouchDB's are not exact.
         if Transfer(old, copy) in transfers
         or positions.get(old) != ends[old]
         or not _has_entry_at(file, copy, ends[old])
@@ -172,7 +172,7 @@ def _find_bounds(
 
 
 def _inherited(history: History, old: _File, present: Iterable[_File]) -> list[History]:
-    """Passes on the old copy's links from files that have left earlier, as in a previous round."""
+    """Passes on the old copy's links from other files, such as one of an earlier round."""
     by_file, uuids = dict[tuple[str, str], list[Link]](), {file.info.uuid for file in present}
     for entry in old.entries():
         if entry.source_uuid == old.info.uuid and entry.target_uuid not in uuids:

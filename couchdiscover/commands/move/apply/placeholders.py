@@ -31,11 +31,8 @@ from couchdiscover.couch.shards import Copy, NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter
 
 MOST_CHANGES, MOST_BYTES = 50_000, 100_000_000
-"""About how much a push may send after one start. Nothing can stop it earlier if its file is to
-stay, as after Ctrl-C. Lower limits would need more starts, each of which edits shard maps."""
-
-PLACEHOLDER_SECONDS = 4.0
-"""The most seconds that we give CouchDB to begin a push before the placeholder is removed again."""
+"""About how much a push may send after one start. Only deleting its target stops a push, so after
+Ctrl-C it can send this much more. Lower limits would need more starts, which edit shard maps."""
 
 BEGIN_PAUSE = 0.1
 """The seconds between two checks whether the pushes have begun."""
@@ -58,11 +55,14 @@ def sync_shards(context: MoveContext, transfers: Collection[Transfer]) -> None:
     context.readers.ask_databases(node_for, lambda node, name: NodeWriter(node).sync_shards(name))
 
 
-def start_fills(context: MoveContext, reached: Seqs, sources: Readings) -> float | None:
+def start_fills(
+    context: MoveContext, reached: Seqs, sources: Readings, seconds: float
+) -> float | None:
     """Starts pushes to existing, unmapped targets.
 
-    ``reached`` says how far each push has come, and ``sources`` are recent readings. Returns after
-    how many seconds the first target has changed, or None if none has.
+    ``reached`` says how far each push has come, ``sources`` are recent readings, and the pushes get
+    ``seconds`` to begin. Returns after how many seconds the first target has changed, or None if
+    none has.
     """
     new_copies = {
         source.file: NewCopy(source.node, fill_placeholder(source.node, target.node))
@@ -80,7 +80,7 @@ def start_fills(context: MoveContext, reached: Seqs, sources: Readings) -> float
                 raise_batch_count(context.writer(node), changes)
             sizes = _file_sizes(context, [target for _, target in reached])
             sync_shards(context, reached)
-            return _wait_until_begun(context, sizes)
+            return _wait_until_begun(context, sizes, seconds)
     finally:
         # A node with a full volume cannot store a shard map. In that case, `files.py` frees space
         # first, and then removes the placeholders.
@@ -113,17 +113,20 @@ def _file_sizes(context: MoveContext, copies: Collection[Copy]) -> dict[Copy, in
     return {copy: info.file_size for copy, info in infos.items()}
 
 
-def _wait_until_begun(context: MoveContext, sizes: Mapping[Copy, int]) -> float | None:
-    """Waits a few seconds at most until all these files have changed.
+def _wait_until_begun(
+    context: MoveContext, sizes: Mapping[Copy, int], seconds: float
+) -> float | None:
+    """Waits at most ``seconds`` until all these files have changed.
 
     We write nothing to the files meanwhile, so only a push can have changed them. Returns after how
     many seconds the first one did, or None if none did.
     """
     clock, unchanged, first = context.clock, [*sizes], None
     # The rest of the time is for removing the placeholders.
-    seconds = min(PLACEHOLDER_SECONDS, context.readers.pool.deadline.seconds_left / 2)
+    seconds = min(seconds, context.readers.pool.deadline.seconds_left / 2)
     began = clock.now()
     while unchanged and clock.now() < began + seconds:
+        context.session.lock.confirm_if_due()
         # Reading hundreds of files again and again would slow the pushes down.
         polled = unchanged if first is None else unchanged[:POLLED_FILES]
         present = _file_sizes(context, polled)

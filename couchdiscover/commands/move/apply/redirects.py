@@ -24,7 +24,7 @@ from couchdiscover.commands.move import internals
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.observe import read_maps
 from couchdiscover.couch.reader import NodeReader
-from couchdiscover.couch.releases import Behaviour
+from couchdiscover.couch.releases import Behaviour, is_known
 from couchdiscover.couch.shards import Copy, FileInfo, ShardFile, Transfer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.copies.comparison import read_counts
@@ -91,7 +91,11 @@ def _set_redirects(
     and crashes (``compare_rev_epochs`` in src/mem3/src/mem3_rpc.erl).
     """
     nodes = readers.observation.nodes
-    retrying = {node.name for node in nodes if node.has(Behaviour.RETRIES_PUSHES_TO_UNKNOWN_NODES)}
+    retrying = {
+        node.name
+        for node in nodes
+        if node.has(Behaviour.RETRIES_PUSHES_TO_UNKNOWN_NODES) or not is_known(node.version)
+    }
 
     def put_checkpoint(reader: NodeReader, file: ShardFile) -> FileInfo | None:
         if info := read_counts(reader, file).info:  # None if its database has been deleted
