@@ -199,7 +199,9 @@ def test_an_old_file_repeats_no_purge_after_a_late_write_or_when_its_range_retur
     return_and_forget(sandbox, "returning", [SECOND])
     sandbox.network.sleep(15)  # it replicates after 5 s, unless 3.3 misses the forgotten purges
     is_replicated = send_request(sandbox, SECOND, f"{path}/late").ok
-    assert is_replicated or ask(sandbox, SECOND, "/")["version"].startswith("3.3")
+    version = ask(sandbox, SECOND, "/")["version"]
+    is_expected = Behaviour.USES_UNMAPPED_FILES.holds_in(version)
+    assert is_replicated == is_expected or version.startswith("3.3")
     assert count_documents(sandbox, "late") == [ALL + is_replicated]
 
     ask(sandbox, FIRST, "/late", "DELETE")
