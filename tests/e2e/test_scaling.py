@@ -5,17 +5,15 @@ releases. It must continue over many batches, and a partitioned database needs f
 created as partitioned.
 """
 
-import pytest
-
 from tests.support.cluster.counting import copies_by_path, count_in_each_copy
 from tests.support.setups.large_database import VIEW, store
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.in_ci
-
 FIRST = "db-couchdb-0"
 
 LARGE, PARTITIONED = DATABASES = ("large", "partitioned")
+ON_FIVE = "partitioned-on-five"
+"""A scale-up need not move a small database, but this one has copies on the pods that leave."""
 LARGE_DOCUMENTS = 50_000
 PARTITIONS = [f"d0{number}" for number in range(6)]
 PER_PARTITION = 1000
@@ -25,8 +23,14 @@ def ids_in(partition):
     return [f"{partition}:{number:04}" for number in range(PER_PARTITION)]
 
 
-def listed(namespace, pod, path):
-    return [row["id"] for row in namespace.ask(pod, f"/{PARTITIONED}/{path}")["rows"]]
+def listed(namespace, pod, path, database=PARTITIONED):
+    return [row["id"] for row in namespace.ask(pod, f"/{database}/{path}")["rows"]]
+
+
+def create_partitioned(namespace, database):
+    assert namespace.ask(FIRST, f"/{database}?partitioned=true", "PUT")["ok"]
+    documents = ({"_id": name} for partition in PARTITIONS for name in ids_in(partition))
+    store(namespace.ask_with_curl, FIRST, database, [VIEW, *documents])
 
 
 def create_databases(namespace):
@@ -34,23 +38,25 @@ def create_databases(namespace):
     assert namespace.ask(FIRST, f"/{LARGE}", "PUT")["ok"]
     documents = ({"_id": f"d{number:07}"} for number in range(LARGE_DOCUMENTS))
     store(namespace.ask_with_curl, FIRST, LARGE, documents)
-    assert namespace.ask(FIRST, f"/{PARTITIONED}?partitioned=true", "PUT")["ok"]
-    documents = ({"_id": name} for partition in PARTITIONS for name in ids_in(partition))
-    store(namespace.ask_with_curl, FIRST, PARTITIONED, [VIEW, *documents])
+    create_partitioned(namespace, PARTITIONED)
 
 
-def assert_complete(namespace, size):
-    """Reads each copy of both databases, and queries each partition, through all pods in turn."""
-    namespace.assert_data_on(FIRST, size)
-    assert count_in_each_copy(namespace, FIRST, LARGE) == LARGE_DOCUMENTS
-    assert count_in_each_copy(namespace, FIRST, PARTITIONED) == len(PARTITIONS) * PER_PARTITION
-    for path, pods in copies_by_path(namespace, FIRST, PARTITIONED).items():
+def assert_partitions(namespace, size, database):
+    """Reads each copy, and queries each partition, through all pods in turn."""
+    assert count_in_each_copy(namespace, FIRST, database) == len(PARTITIONS) * PER_PARTITION
+    for path, pods in copies_by_path(namespace, FIRST, database).items():
         assert [namespace.ask(pod, path)["props"].get("partitioned") for pod in pods] == [True] * 3
     for number, partition in enumerate(PARTITIONS):
         pod, path = f"db-couchdb-{number % size}", f"_partition/{partition}"
-        assert namespace.ask(pod, f"/{PARTITIONED}/{path}")["doc_count"] == PER_PARTITION
+        assert namespace.ask(pod, f"/{database}/{path}")["doc_count"] == PER_PARTITION
         for query in ("_all_docs", "_design/app/_view/all?reduce=false"):
-            assert listed(namespace, pod, f"{path}/{query}") == ids_in(partition)
+            assert listed(namespace, pod, f"{path}/{query}", database) == ids_in(partition)
+
+
+def assert_complete(namespace, size):
+    namespace.assert_data_on(FIRST, size)
+    assert count_in_each_copy(namespace, FIRST, LARGE) == LARGE_DOCUMENTS
+    assert_partitions(namespace, size, PARTITIONED)
 
 
 def test_the_chart_is_installed_with_its_default_values(namespace, cluster, client):
@@ -63,9 +69,10 @@ def test_the_chart_is_installed_with_its_default_values(namespace, cluster, clie
 def test_three_pods_become_five(namespace, cluster):
     cluster.upgrade("replicas=5")
     assert_complete(namespace, 5)
-    for database in DATABASES:
+    create_partitioned(namespace, ON_FIVE)
+    for database in (LARGE, ON_FIVE):
         holders = set().union(*copies_by_path(namespace, FIRST, database).values())
-        assert holders & {"db-couchdb-3", "db-couchdb-4"}, f"{database} has not moved"
+        assert holders & {"db-couchdb-3", "db-couchdb-4"}, database
 
 
 def test_five_pods_become_three(namespace, cluster, client):
@@ -74,6 +81,7 @@ def test_five_pods_become_three(namespace, cluster, client):
         "wait", "--for=delete", "pod/db-couchdb-3", "pod/db-couchdb-4", "--timeout=3m"
     )
     assert_complete(namespace, 3)
+    assert_partitions(namespace, 3, ON_FIVE)
     client.stop()
 
     def partition_has_the_clients_documents():
