@@ -28,8 +28,8 @@ def test_a_move_names_the_stuck_database_first(make_sandbox):
         return Response(413, {"error": "too_large", "reason": ""}) if is_direct_write else None
 
     intercept(sandbox, forbid_shortcut)
-    left = f"by internal replication. Databases left: photos, a, b and 2 more. {TRY_AGAIN}"
-    run(sandbox, "rebalance", TIMEOUT).expect(4, left)
+    left = "by internal replication. Databases left: photos, a, b and 2 more. CouchDB"
+    run(sandbox, "rebalance", TIMEOUT).expect(4, left, "does not begin to replicate photos")
 
 
 def test_a_refill_names_only_its_incomplete_databases(make_sandbox):
