@@ -333,3 +333,21 @@ def test_a_fill_that_keeps_failing_times_out(make_sandbox):
 
     intercept(sandbox, fail_until_the_next_plan)
     assert "Finished the moves" in run(sandbox, "rebalance", "--timeout=30s").expect(4).err
+
+
+def test_a_compaction_that_keeps_all_purges_does_not_use_up_an_attempt(make_sandbox):
+    """CouchDB 3.5.2 keeps them if a replication has just overwritten one of our checkpoints."""
+    sandbox, compacted = before_a_third_copy(make_sandbox), set[str]()
+
+    def keep_purges_once(pod, request, proceed):
+        if not request.path.endswith("/_compact") or pod in compacted:
+            return proceed()
+        compacted.add(pod)
+        purges = [*files_of(sandbox)[pod].purges]
+        answer = proceed()
+        files_of(sandbox)[pod].purges = purges
+        return answer
+
+    sandbox.intercept = keep_purges_once
+    assert run(sandbox, "rebalance").expect(0).err.count("Compacting the copies") == 1
+    assert not real_purges(sandbox)
