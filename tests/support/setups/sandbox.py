@@ -34,9 +34,13 @@ class Sandbox(sandbox.Sandbox):
         """Acts as the StatefulSet's controller when a command patches the number of replicas.
 
         Real nodes are scaled in a thread, because they take longer to start than the API's client
-        waits for the response.
+        waits for the response. The StatefulSet itself changes at once, as in Kubernetes.
         """
         if self.is_real:
+            names = self.deployment
+            statefulset = self.api.get("StatefulSet", names.namespace, names.statefulset)
+            statefulset["spec"]["replicas"] = replicas
+            self.api.put(statefulset)
             threading.Thread(target=self.scale_with_claims, args=[replicas]).start()
         else:
             self.scale_with_claims(replicas)
