@@ -4,6 +4,8 @@ Comparing the documents would not reveal that a local document is outdated, or t
 ``couch_peruser`` has stopped.
 """
 
+import re
+
 import pytest
 
 from couchdiscover_sandbox.http import Request
@@ -127,8 +129,12 @@ def test_a_validation_that_changes_during_the_fill(make_sandbox, function):
     put(sandbox, FIRST, path, {"validate_doc_update": "old"})
     design = ask(sandbox, FIRST, path) | {"validate_doc_update": function}
     call_after_requests(sandbox, "/_bulk_docs", lambda: sandbox.ask(FIRST, "PUT", path, design), 0)
-    warnings = run(sandbox, "scale", "--replicas=3").expect(0).json["warnings"]
-    assert ("`validate_doc_update`: orders." in str(warnings)) is (function == "new")
+    ended = run(sandbox, "scale", "--replicas=3").expect(0)
+    assert "validate_doc_update" not in str(ended.json["warnings"])
+    deleted = [
+        r for r in ended.requests if r.method == "DELETE" and re.search(r"orders\.\d+$", r.path)
+    ]
+    assert any(request.pod == "couchdb-2" for request in deleted) is (function == "new")
 
 
 def test_a_refill_enables_peruser_again(make_sandbox):

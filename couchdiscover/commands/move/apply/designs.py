@@ -8,7 +8,8 @@ two ways:
 * **An old ``validate_doc_update`` stays in use,** because an open file caches the functions that it
   loaded at its first write (src/fabric/src/fabric.erl, ``reset_validation_funs``). Only a new
   revision of a design document triggers another notification, and a move does not edit an
-  application's documents. So a warning tells the user to save the design document again.
+  application's documents. So such a copy begins again. We cannot know what a file from before this
+  run has loaded, and filling it again could take hours, so it only causes a warning.
 
 The functions raise CouchFailure if a request fails.
 """
@@ -57,19 +58,25 @@ def take_unindexed(readers: Readers, fills: Fills, designs: DesignsByCopy) -> It
             yield copy
 
 
-def pop_outdated_databases(fills: Fills, designs: DesignsByCopy) -> set[str]:
-    """Forgets these copies, and returns the databases that could use outdated functions.
+def find_outdated(fills: Fills, designs: DesignsByCopy) -> list[Copy]:
+    """Returns the copies whose functions have changed since this run created them."""
+    return [
+        copy
+        for copy, documents in designs.items()
+        if copy in fills.functions
+        if fills.functions[copy] != digest(validation_functions(copy.file.database, documents))
+    ]
 
-    That applies if the functions have changed since ``remember_designs``. It also applies if a
-    database has functions and its file predates this run, because we do not know what it loaded.
-    """
-    outdated = set[str]()
+
+def pop_doubtful_databases(fills: Fills, designs: DesignsByCopy) -> set[str]:
+    """Forgets these copies. Returns the databases with functions whose file predates this run."""
+    doubtful = set[str]()
     for copy, documents in designs.items():
         fills.indexes.pop(copy, None)
-        present = digest(validation_functions(copy.file.database, documents))
-        if fills.functions.pop(copy, digest([])) != present:
-            outdated.add(copy.file.database)
-    return outdated
+        is_known = fills.functions.pop(copy, None) is not None
+        if not is_known and validation_functions(copy.file.database, documents):
+            doubtful.add(copy.file.database)
+    return doubtful
 
 
 def _definition_of(design: Document) -> Digest:

@@ -58,8 +58,14 @@ def require_no_purges(context: MoveContext, sources: Mapping[Transfer, Reading])
     for (source, target), reading in sources.items():
         if has_new_purges(context, source, reading, fills.single_source[target].purges):
             context.warn(warn_of_purges([Transfer(source, target)]))
-            stop_fills(context.readers, fills.running)
-            delete_unmapped(context, target)
-            if Transfer(source, target) in fills.running:
-                keep_deleted(context, [target], set())
+            discard_fill(context, Transfer(source, target))
             raise CouchFailure(f"{source.file.path} has had a purge, so its copy begins again")
+
+
+def discard_fill(context: MoveContext, transfer: Transfer) -> None:
+    """Deletes a target that no shard map lists, so that the next plan fills it from nothing."""
+    fills = context.journal.fills
+    stop_fills(context.readers, fills.running)
+    delete_unmapped(context, transfer.target)
+    if transfer in fills.running:
+        keep_deleted(context, [transfer.target], set())
