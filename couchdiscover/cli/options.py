@@ -278,7 +278,7 @@ TOLERANCE = option(
 )
 START_ALONE = option(
     "start_alone",
-    "Let empty pods start a cluster, although unavailable pods or lost volumes could have had one",
+    "Open nodes or start a cluster, although absent pods or lost volumes could have more data",
     panel=RISKS,
 )
 WAIT_FOR_COPIES = option(

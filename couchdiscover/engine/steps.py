@@ -144,6 +144,11 @@ class Step(Struct, frozen=True):
             subjects.extend([value] if isinstance(value, str) else value)
         return subjects
 
+    @property
+    def size(self) -> int:
+        """How many things the step changes, each of which extends its time limit."""
+        return len(self.subjects)
+
     def remember(self, memory: Memory) -> Memory:
         """Returns ``memory``, updated with what later plans must know after this step's success.
 

@@ -17,8 +17,8 @@ lets a caller fall back without delay, for example from EndpointSlices to Endpoi
 Every request goes through ``Kube._send``, and ``Kube._failure`` chooses the error.
 """
 
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from fnmatch import fnmatch
 
 import msgspec
@@ -142,6 +142,7 @@ class Kube:
         self.runtime = runtime
         self._deadline = deadline
         self._settings = settings
+        self._request_timeout = settings.request_timeout
         self._denied_since: dict[_Request, float] = {}
         self.access = read_access(settings)
         """The server's URL and our credentials, from the service account or a kubeconfig."""
@@ -160,6 +161,15 @@ class Kube:
         )
         adapter.limit = LARGE_ANSWER
         session.mount(server, adapter)
+
+    @contextmanager
+    def hurried(self, seconds: float) -> Iterator[None]:
+        """Gives each request in this block at most that long."""
+        self._request_timeout = min(seconds, self._settings.request_timeout)
+        try:
+            yield
+        finally:
+            self._request_timeout = self._settings.request_timeout
 
     def statefulset(self, namespace: str, name: str) -> StatefulSet:
         """Returns a StatefulSet."""
@@ -300,7 +310,7 @@ class Kube:
                 params=query,
                 headers=headers,
                 data=None if body is None else msgspec.json.encode(body),
-                timeout=self._deadline.cap(self._settings.request_timeout),
+                timeout=self._deadline.cap(self._request_timeout),
                 allow_redirects=False,  # a redirect would send the token to another server
             )
             if answer.status_code != 429:

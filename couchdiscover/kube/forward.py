@@ -3,7 +3,8 @@
 A pod's IP address is usually unreachable from a user's machine, so requests go to a local port that
 kubectl forwards. Such a forward is fragile: kubectl exits when a connection fails inside the pod,
 for example while CouchDB restarts, and it can also keep running after its connection is gone.
-Before each request, we therefore check the pod's kubectl process, and replace it if necessary.
+Before each request, we therefore check the pod's kubectl process, and replace it if necessary. A
+pod that kubectl refuses because it is still starting is reached through ``tunnel.py``.
 
 Elsewhere, couchdiscover uses a clock that can be simulated. This module uses the real one, because
 kubectl is a real process.
@@ -18,9 +19,11 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from couchdiscover.errors import Denied, InvalidConfig
+from couchdiscover.kube.access import Access
+from couchdiscover.kube.tunnel import Tunnel
 from couchdiscover.net.address import Address, Route
 from couchdiscover.output.log import LOGGER
 
@@ -51,6 +54,11 @@ and cannot clean up, so no kubectl process outlives us. The script has three par
 
 _LISTENING = re.compile(rf"Forwarding from {re.escape(LOOPBACK)}:([0-9]+) ")
 _LOST = "lost connection to pod"
+_DENIED = (
+    "Forbidden: cannot forward the ports of the pods. Grant {} on pods/portforward and `get` on "
+    "pods, or run this command in a Job."
+)
+_PENDING = "Current status=Pending"
 _FORBIDDEN = re.compile(r"is forbidden: |\(Forbidden\)")
 
 
@@ -118,15 +126,17 @@ class _Forward:
         if (port := self._port) is not None:
             return Address(LOOPBACK, port)
         if _FORBIDDEN.search(self._last_line):
-            raise Denied(
-                "Forbidden: cannot forward the ports of the pods. Grant `create` on "
-                "pods/portforward and `get` on pods, or run this command in a Job."
-            )
+            raise Denied(_DENIED.format("`create`"))
         if self._last_line == _LOST:
             # `explain` in net/http.py gives the same text to the request that made kubectl exit,
             # so that the two failures are logged only once.
             raise OSError(errno.ENOTCONN, "connection closed without an answer")
         raise OSError(errno.ENOTCONN, f"kubectl port-forward failed: {self._last_line[-160:]}")
+
+    @property
+    def has_found_pod_starting(self) -> bool:
+        """Whether kubectl has exited because the pod's initContainers have not ended."""
+        return self._last_line.endswith(_PENDING)
 
     def stop(self) -> None:
         """Kills kubectl and every process that it has started."""
@@ -144,8 +154,9 @@ class PortForwards(Route):
 
     ``context`` is the kubeconfig context with which the run began. We pass it to every kubectl,
     because the user could meanwhile switch to another cluster that has pods with the same names.
-    ``kubeconfig`` is a list of paths, as in KUBECONFIG. The constructor raises InvalidConfig if
-    kubectl is not installed.
+    ``kubeconfig`` is a list of paths, as in KUBECONFIG, and ``access`` returns the present
+    credentials for the API server. The constructor raises InvalidConfig if kubectl is not
+    installed.
     """
 
     def __init__(
@@ -154,6 +165,7 @@ class PortForwards(Route):
         context: str | None,
         kubeconfig: str | None,
         environment: Mapping[str, str],
+        access: Callable[[], Access],
     ) -> None:
         kubectl = shutil.which("kubectl", path=environment.get("PATH"))
         if kubectl is None:
@@ -169,6 +181,8 @@ class PortForwards(Route):
             paths = map(os.path.expanduser, kubeconfig.split(":"))
             self._environment["KUBECONFIG"] = ":".join(paths)
         self._forwards = dict[str, _Forward]()
+        self._namespace, self._access = namespace, access
+        self._tunnels = dict[tuple[str, Address], Tunnel]()
         self._mutex = threading.Lock()
         self._is_closed = False
 
@@ -180,6 +194,10 @@ class PortForwards(Route):
         with self._mutex:
             if self._is_closed:
                 raise OSError(errno.ENOTCONN, "the run has ended")
+            if tunnel := self._tunnels.get((pod, address)):
+                if tunnel.is_forbidden:  # a WebSocket begins with a GET
+                    raise Denied(_DENIED.format("`get` and `create`"))
+                return Address(LOOPBACK, tunnel.local_port)
             forward = self._forwards.get(pod)
             if forward is None or forward.needs_restart(address):
                 if forward is not None:
@@ -188,7 +206,17 @@ class PortForwards(Route):
                 target = [f"--address={LOOPBACK}", f"pod/{pod}", f":{address.port}"]
                 forward = _Forward([*self._command, *target], self._environment, address)
                 self._forwards[pod] = forward
-        return forward.local_address()
+        try:
+            return forward.local_address()
+        except OSError:
+            if not forward.has_found_pod_starting or self._access().proxy:
+                raise
+        with self._mutex:
+            if (pod, address) not in self._tunnels:
+                self._tunnels[pod, address] = Tunnel(
+                    self._access, self._namespace, pod, address.port
+                )
+        return self.local_address(pod, address)
 
     def note(self, pod: str, *, has_answered: bool) -> None:
         """Counts a pod's consecutive unanswered requests, which reveal a dead forward."""
@@ -200,3 +228,5 @@ class PortForwards(Route):
             self._is_closed = True
             while self._forwards:
                 self._forwards.popitem()[1].stop()
+            while self._tunnels:
+                self._tunnels.popitem()[1].close()

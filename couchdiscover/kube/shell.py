@@ -1,20 +1,15 @@
 """Runs a script in a pod, through the API server's ``pods/exec``, as ``kubectl exec`` does.
 
-The connection is a WebSocket, and the first byte of each message names a stream of the process
-(k8s.io/apimachinery, pkg/util/remotecommand/constants.go). Only ``--copy-files`` uses this module.
+Only ``--copy-files`` uses this module.
 """
 
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import IntEnum
-from typing import Any
-from urllib.parse import urlencode
 
 from couchdiscover.kube.access import Access
-
-PROTOCOL = "v4.channel.k8s.io"
-"""Version 5 could also close the input, which no script needs, and Kubernetes 1.29 lacks it."""
+from couchdiscover.kube.streams import open_streams
 
 SILENCE_SECONDS = 10.0
 """How long one read or write may block. A move cannot renew its lease of 20 s meanwhile."""
@@ -48,20 +43,9 @@ class Shell:
         if access.proxy:
             raise ShellRefused("the Kubernetes API is behind a proxy")
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), "true")
-        query = urlencode({"container": container, "command": command, **streams}, doseq=True)
-        server = access.server.rstrip("/").replace("http", "ws", 1)
-        tls: dict[str, Any] = {"context": access.tls, "server_hostname": access.tls_name}
+        query = {"container": container, "command": command, **streams}
         try:
-            self._socket: Any = websocket.create_connection(
-                f"{server}/api/v1/namespaces/{namespace}/pods/{pod}/exec?{query}",
-                SILENCE_SECONDS,
-                header=[f"Authorization: {access.authorization}"] if access.authorization else [],
-                subprotocols=[PROTOCOL],
-                sslopt=tls,
-                http_no_proxy=["*"],  # `access` has already found that no proxy applies
-                redirect_limit=0,  # a redirect would send the token to another server
-                suppress_origin=True,
-            )
+            self._socket = open_streams(access, namespace, f"{pod}/exec", query, SILENCE_SECONDS)
         except websocket.WebSocketBadStatusException as error:
             if error.status_code == 403:
                 raise ShellRefused(f"we may not get and create pods/exec of {pod}") from None

@@ -20,7 +20,6 @@ from msgspec import Struct
 from couchdiscover.cluster.nodes import SYSTEM_DATABASES
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.couch.file_sets import FileSet
-from couchdiscover.observe.copies.outages import has_restarted
 from couchdiscover.observe.readers import Readers
 
 CLOCK_TOLERANCE = 2
@@ -93,6 +92,6 @@ def has_same_nodes(observation: Observation, previous: Observation) -> bool:
     return observation.available_names == previous.available_names and all(
         (node.uuid, node.connected, node.members) == (before.uuid, before.connected, before.members)
         and node.is_in_maintenance == before.is_in_maintenance
-        and not has_restarted(node, before.uptime)
+        and node.started == before.started
         for node, before in zip(observation.nodes, previous.nodes, strict=False)
     )

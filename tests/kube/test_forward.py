@@ -6,6 +6,7 @@ none outlives the command. ``tests/e2e`` does the same with the real kubectl.
 
 import os
 import signal
+from unittest.mock import Mock
 
 import pytest
 
@@ -68,8 +69,8 @@ def test_a_missing_kubectl_exits_with_2_and_advises_installing_it(make_sandbox):
         "Grant `create` on pods/portforward",
     ),
     (
-        "the pod is pending",
-        "error: unable to forward port because pod is not running. Current status=Pending",
+        "the pod has failed",
+        "error: unable to forward port because pod is not running. Current status=Failed",
         3,
         "pod is not running",
     ),
@@ -104,7 +105,7 @@ def test_no_child_outlives_the_command(make_sandbox, laptop, number):
 def test_a_forward_is_replaced_if_it_is_silent_or_leads_to_a_former_pod(laptop, monkeypatch):
     monkeypatch.setattr(forward, "RETRY_FORWARD_SECONDS", 0)
     (laptop.folder / "pods.json").write_text('{"a": ["127.0.0.1", 1]}')
-    route = forward.PortForwards("db", None, None, os.environ | laptop.environment)
+    route = forward.PortForwards("db", None, None, os.environ | laptop.environment, Mock())
     old, new = Address("10.0.0.1", 5984), Address("10.0.0.2", 5984)
     try:
         assert route.local_address("a", old) == route.local_address("a", old)

@@ -14,7 +14,7 @@ REFILLING = Config(SAME, maintenance="true", maintenance_owner=MaintenanceOwner.
 
 @cases(
     ("only time has passed", {"uptime": 110.0}, True),
-    ("a restart", {"uptime": 5.0}, False),
+    ("a restart", {"started": "later"}, False),
     ("another volume", {"uuid": "new"}, False),
     ("a lost connection", {"connected": names(0)}, False),
     ("the maintenance mode has begun", {"config": REFILLING}, False),

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from couchdiscover.commands.run import plan
+from couchdiscover.commands.run import opening, plan
 from couchdiscover.commands.run.repair import plan as repairs
 from couchdiscover.diagnose import problems
 from couchdiscover.engine.verdicts import Stage
@@ -75,7 +75,7 @@ def miss_deletions(sandbox):
         ("wait_for_shard_maps", miss_deletions, "still has the deleted database", False),
         ("complete_copies", miss_writes, r"lacks \d+ documents", False),
         ("sync_settings", restart, "refuses a session from", True),
-        ("end_refill_maintenance", lose_volume, "is in maintenance mode", True),
+        ("end_refills", lose_volume, "is in maintenance mode", True),
     ],
 )
 def test_the_check_objects_without_a_stage(
@@ -84,10 +84,10 @@ def test_the_check_objects_without_a_stage(
     """The table of problems is emptied too, because the check accepts a reported problem."""
     sandbox = with_data(make_sandbox(3))
     pod = event(sandbox)
-    if stage == "end_refill_maintenance":
+    if stage == "end_refills":
         assert run(sandbox, "--timeout=0.5s", pod=pod).code == 4
     nothing: Any = () if stage in ("complete_copies", "sync_settings") else Stage()
-    for module in (plan, repairs):
+    for module in (opening, plan, repairs):
         monkeypatch.setattr(module, stage, lambda *_: nothing, raising=False)
     monkeypatch.setattr(problems, "PROBLEMS", ())
     with pytest.raises(AssertionError, match=f"(?s)Exit code 0 is not true.*{objection}"):

@@ -37,7 +37,7 @@ class IntroducingPlanner(Planner[RunStep]):
 
     def describe_pods(self, topology: Topology) -> str:
         """Says how many expected pods have an address, or "" if Endpoints may omit some."""
-        if any(pod.may_be_unlisted for pod in topology.expected):
+        if topology.is_from_members or any(pod.may_be_unlisted for pod in topology.expected):
             return ""
         found = sum(bool(pod.addresses) for pod in topology.expected)
         expected = len(topology.expected)

@@ -1,37 +1,37 @@
 """Decides when a starting node may be used by its peers, and when by clients.
 
 Peers read from a node as soon as they are connected, however empty or outdated it is, and even
-while its pod is not Ready. So our chart starts every node in maintenance mode (*closed*), and
-``run`` ends that mode in two steps: it *admits* the node, after which only ``/_up`` fails (nolb),
-and then *opens* it.
+while its pod is not Ready. So our pods start every node in maintenance mode (*closed*), and ``run``
+*opens* it by one rule: for each of its ranges, it has caught up with enough connected copies to
+have every write that got status 201 (``diagnose/proof.py``). No timeout opens a node. Internal
+replication also works between closed nodes, so a cluster whose pods all start at once recovers.
 
-| the node                    | is admitted              | is opened                             |
-|-----------------------------|--------------------------|---------------------------------------|
-| has no copies to catch up   | at once                  | when it has joined, and has all maps  |
-| is a member with copies     | when these are complete  | when their ``_security`` is right too |
-| has lost its volume         |                          | after a refill (``repair/plan.py``)   |
+A node without copies is *admitted* at once, after which only ``/_up`` fails (nolb). It is opened
+when it has joined and has all shard maps, because some images create ``_users`` as soon as ``/_up``
+succeeds, which would give that database a second shard map.
 
-A new node must not be opened before it has joined, because some images create ``_users`` as soon as
-``/_up`` succeeds, which would give that database a second shard map.
-
-A member waits only for what the responding peers have. Internal replication also works between
-closed nodes, so a cluster whose pods all start at once recovers too. See
-docs/design.md#a-node-starts-closed.
+See docs/design.md#a-node-starts-closed.
 """
 
 from collections.abc import Iterator
-from functools import partial
 
 from couchdiscover.cluster.nodes import MaintenanceOwner, Node
 from couchdiscover.cluster.observation import Observation
+from couchdiscover.commands.run.absent_peers import describe_risk, wait_for_proof
 from couchdiscover.commands.run.empty_nodes import wait_for_earlier_cluster
 from couchdiscover.commands.run.repair import plan as repair_plan
-from couchdiscover.commands.run.repair.steps import AdmitNode, BeginMaintenance, OpenNode
+from couchdiscover.commands.run.repair.steps import (
+    AdmitNode,
+    BeginMaintenance,
+    EndMaintenance,
+    OpenNode,
+)
 from couchdiscover.commands.run.steps import RunStep
+from couchdiscover.couch.file_sets import FrozenFileSet
+from couchdiscover.diagnose.proof import is_connected
 from couchdiscover.diagnose.volumes import lost_volumes, old_names_of
 from couchdiscover.engine.verdicts import Stage, Wait
 from couchdiscover.net.address import FORMER_PASSWORD
-from couchdiscover.observe.copies.outages import has_restarted
 
 
 def close_own_node(observation: Observation, previous: Observation | None) -> list[RunStep]:
@@ -44,8 +44,9 @@ def close_own_node(observation: Observation, previous: Observation | None) -> li
     if node is None or repair_plan.skips_maintenance(observation):
         return []
     before = previous.node(node.pod) if previous else None
-    has_started = before is None or has_restarted(node, before.uptime)
-    is_open = node.config.maintenance not in ("true", "nolb")
+    has_started = before is None or before.started != node.started
+    # Closing a node that an earlier run has opened could undo `--start-alone`.
+    is_open = node.config.maintenance not in ("true", "nolb") and not node.config.was_opened
     is_old_member = not node.is_standalone and node.dbs_seq > 0 and not old_names_of(node)
     # Otherwise `_wait_for_witness` could keep it closed for as long as a peer is down.
     can_reopen = node.has_verified_volume or not observation.unavailable
@@ -74,14 +75,19 @@ def catching_up(observation: Observation) -> list[Node]:
 
 
 def catch_up(observation: Observation, coordinator: Node) -> Iterator[Stage[RunStep]]:
-    """Completes the copies of closed members, and then lets the peers use them."""
+    """Completes the copies of closed members, and then opens those that have proof."""
     if nodes := catching_up(observation):
         yield from repair_plan.complete_copies(observation, coordinator)
-        # We have compared the `_security` of the copies that we have read. The others need a second
-        # pass, because CouchDB repairs it only after the admission.
-        step = AdmitNode if observation.copies.tally.synchronized else OpenNode
-        busy = partial(repair_plan.busy_databases, observation)
-        yield Stage([step(node.pod, busy(node)) for node in nodes])
+        copies = observation.copies
+        steps, waits = list[RunStep](), list[Wait]()
+        for node in nodes:
+            if wait := wait_for_proof(observation, node):
+                waits.append(wait)
+                continue
+            files = FrozenFileSet(copies.tally.verified_copies.on(node.name))
+            busy = repair_plan.busy_databases(observation, node)
+            steps.append(OpenNode(node.pod, busy, files, describe_risk(observation, node)))
+        yield Stage(steps, None if steps else waits[0])
 
 
 def open_admitted_nodes(observation: Observation) -> Stage[OpenNode]:
@@ -93,14 +99,42 @@ def open_admitted_nodes(observation: Observation) -> Stage[OpenNode]:
     coordinator = observation.coordinator
     members = observation.cluster_of(coordinator).nodes if coordinator else ()
     admitted = (n for n in observation.target_nodes if n.awaits_opening and not n.awaits_admission)
-    joined = (node for node in admitted if node in members and node.finished)
-    return Stage([OpenNode(node.pod) for node in joined if not _is_behind(observation, node)])
+    joined = (node for node in admitted if node in members and node.finished and not node.adopting)
+    due = (node for node in joined if not _is_behind(observation, node))
+    return Stage([OpenNode(node.pod, warning=describe_risk(observation, node)) for node in due])
 
 
 def _is_behind(observation: Observation, node: Node) -> bool:
     will_wait = not repair_plan.skips_maintenance(observation)
-    lacks_maps = node.pod in observation.missing_maps
-    return lacks_maps or (will_wait and repair_plan.is_unproven(observation, node))
+    is_comparing = repair_plan.is_still_comparing(observation, node)
+    lacks_writes = is_comparing or wait_for_proof(observation, node)
+    lacks_maps = node.pod in observation.missing_maps or not is_connected(observation, node)
+    return lacks_maps or (will_wait and bool(lacks_writes))
+
+
+def end_refills(observation: Observation) -> Stage[EndMaintenance]:
+    """Ends the maintenance mode of a refill, once the node's copies are complete and indexed.
+
+    Clients' writes have skipped the node during the mode, so its copies are compared once more
+    afterwards. If one node has to wait, the others are left for a later observation.
+    """
+    steps = list[EndMaintenance]()
+    for node in observation.target_nodes:
+        incomplete_files = observation.copies.incomplete.on(node.name)
+        if node.config.maintenance_owner is not MaintenanceOwner.REFILL or incomplete_files:
+            continue
+        if node.name in observation.indexing.awaited:
+            return repair_plan.wait_for_indexes(observation, node)
+        # The mode stays on without proof, even if the run does not wait.
+        if not (wait := wait_for_proof(observation, node)):
+            indexes = observation.indexing.warnings.get(node.name, "")
+            busy = repair_plan.busy_databases(observation, node)
+            steps.append(
+                EndMaintenance(node.pod, busy, describe_risk(observation, node) or indexes)
+            )
+        elif observation.policy.wait_for_copies:
+            return Stage(wait=wait)
+    return Stage(steps)
 
 
 def _decide(observation: Observation, node: Node) -> AdmitNode | BeginMaintenance | Wait | None:

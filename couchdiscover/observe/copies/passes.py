@@ -3,17 +3,18 @@
 Reading all copies of thousands of databases takes minutes, while CouchDB compares them in seconds.
 Its peers begin a pass when a node's document in ``_nodes`` is written, and go through the databases
 in the order of their names (``initial_sync`` in src/mem3/src/mem3_sync.erl; tested with 3.3.1 and
-3.5.2). Each push also repairs ``_security``, unless the node is in full maintenance mode.
+3.5.2). They also begin one when the node connects. A push cannot repair ``_security`` on a closed
+node, so we compare that ourselves meanwhile.
 
 CouchDB does not report how far a pass has come, and the push of a complete copy leaves no trace. So
 before we start the pass, we put a *mark* into the checkpoints of some of the node's files, which
 the next push from that peer removes (``commands/run/repair/apply/passes.py``).
 
-For example, we mark every 50th of the databases db-0001 to db-2000, and the last three. When all
-marks are gone, each peer has pushed every database up to db-2000. One mark at the end would not do,
-because a pass that was already halfway through could remove it. And if a client has written to
-db-2000, that write could have caused the push, so the pass vouches only for the names before
-db-1999. The search reads the rest, and everything if the pass stalls.
+For example, we mark every 50th of the databases db-0001 to db-2000, and the last three. The pass of
+the node's start has come to db-0300 by then, and removes the later marks. Ours follows it, and we
+wait only until it has removed the first six. If a client has written to db-2000, that write could
+have caused the push, so the marks vouch only for the names before db-1999. The search reads the
+rest, and everything if the pass stalls.
 """
 
 import math
@@ -26,12 +27,17 @@ from couchdiscover.cluster.copy_states import spread_sample
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import NodeNames, Transfer
+from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.observe.copies.comparison import read_counts
+from couchdiscover.observe.copies.missed_settings import screen_security
 from couchdiscover.observe.readers import Readers
 from couchdiscover.output.progress import Progress, Work
 
 POLLED = 8
 """How many marks we read at once."""
+
+SCREENED_AT_ONCE = 1000
+"""In how many databases one observation compares ``_security``."""
 
 SETTLE_SECONDS = 6.0
 """How long we wait at least after the last mark is gone. A peer runs ten pushes at once, shows a
@@ -73,8 +79,8 @@ class Pass(Struct):
     """How many marks we have written."""
     nodes: NodeNames
     """The nodes that were reachable at its start."""
-    closed: NodeNames
-    """The nodes that were in maintenance mode at its start, and so could not vote on security."""
+    unscreened: list[str]
+    """The databases whose ``_security`` we have yet to compare."""
     advanced_at: float
     covered: FileSet | None = None
     """The files that all reachable peers have pushed. None until the pass is over."""
@@ -83,6 +89,15 @@ class Pass(Struct):
     _reached: dict[str, str] = field(default_factory=dict)
     """By peer, the last database whose mark only a pass can have removed."""
     _pending: PendingChanges = field(default_factory=PendingChanges)
+    _screened_at: float = -math.inf
+
+    def screen(self, readers: Readers) -> set[str]:
+        """Compares ``_security`` in the next databases, and returns those that could differ."""
+        if self.covered is not None or not self.unscreened or self.target not in readers.names:
+            return set()
+        suspects = screen_security(readers, self.target, self.unscreened[:SCREENED_AT_ONCE])
+        self.unscreened, self._screened_at = self.unscreened[SCREENED_AT_ONCE:], readers.now()
+        return suspects
 
     def poll(self, readers: Readers) -> None:
         """Reads how far the pass has come, and sets ``covered`` if it has ended or stalled."""
@@ -96,7 +111,7 @@ class Pass(Struct):
         now = readers.now()
         if len(self.marks) < before:
             self.advanced_at = now
-        is_due = not self.marks and now >= self.advanced_at + SETTLE_SECONDS
+        is_due = not (self.marks or self.unscreened) and now >= self.advanced_at + SETTLE_SECONDS
         if is_due and self._pending.read(readers, shared) == 0:
             tails = (_from(self._reached.get(name, ""), files) for name, files in shared.items())
             self.covered = FileSet().union(*shared.values()).difference(*tails)
@@ -107,8 +122,8 @@ class Pass(Struct):
 
     @property
     def progress_at(self) -> float:
-        """When a mark was last removed, or the backlog has shrunk."""
-        return max(self.advanced_at, self._pending.shrank_at)
+        """When a mark was last removed, databases were screened, or the backlog has shrunk."""
+        return max(self.advanced_at, self._screened_at, self._pending.shrank_at)
 
     def progress(self) -> Iterator[Progress]:
         """Yields what the log shows of a running pass, and what extends the timeout."""
@@ -138,8 +153,12 @@ class Pass(Struct):
 
 
 def shared_files(readers: Readers, target: str, without: Iterable[str] = ()) -> dict[str, FileSet]:
-    """Returns the files that each reachable peer pushes to the node ``target``, if it has any."""
-    mapped_on, peers = readers.observation.mapped_on, readers.names - {target, *without}
+    """Returns the files that each reachable peer pushes to the node ``target``, if it has any.
+
+    The pushes of a lost volume prove nothing, so its node is left out.
+    """
+    mapped_on = readers.observation.mapped_on
+    peers = readers.names - {target, *without, *lost_volumes(readers.observation)}
     shared = {name: mapped_on(name) & mapped_on(target) for name in peers}
     return {name: files for name, files in shared.items() if files}
 

@@ -2,14 +2,14 @@
 
 CouchDB serves clients from a copy however far behind it is, so a pod should wait until its copies
 have caught up with their *sources*, the overlapping copies on other nodes. But verifying every copy
-would take minutes with thousands of databases. So we ask two questions:
+would take minutes with thousands of databases. So we ask three questions:
 
 1. Is there a reason to doubt the copy? A run remembers the answer as the copy's ``MustVerify``, or
    *need*, and ``must_verify_after`` says how each event changes it. A copy without such a reason is
    not compared further.
 2. Is a doubted copy complete now? ``judge`` decides that anew after each observation. The pod waits
-   while a copy is ``CopyState.INCOMPLETE`` (``commands/run/repair/plan.py``). A node in maintenance
-   mode also waits while a copy is ``NOT_CHECKED`` because its source is unavailable.
+   while a copy is ``CopyState.INCOMPLETE`` (``commands/run/repair/plan.py``).
+3. Are enough sources there to open a closed node? ``has_every_write`` counts them.
 
 For example, couchdb-2 starts on an empty volume, so CouchDB must refill its copies. Each copy
 begins as ``DOCUMENTS_AND_SETTINGS``, and becomes ``DOCUMENTS_AFTER_REFILL`` when its settings are
@@ -91,6 +91,9 @@ class Source(Struct, frozen=True, kw_only=True):
     node: str
     range: str
     is_reachable: bool
+    is_connected: bool
+    """Whether the judged copy's node is connected to the source's, and so receives its changes."""
+    is_open: bool
     has_just_answered: bool
     """Whether the source's node has responded within the last ``outages.GRACE_SECONDS``."""
     has_lost_volume: bool
@@ -127,6 +130,8 @@ class Facts(Struct, frozen=True, kw_only=True):
 
     range: str
     sources: tuple[Source, ...]
+    is_empty: bool
+    """Whether the copy's own writes were on a lost volume."""
     is_failing: bool
     """Whether the last attempt to read the copy failed."""
     is_unreadable: bool
@@ -155,11 +160,7 @@ def judge(facts: Facts) -> CopyState:
 def judge_caught_up(facts: Facts) -> CopyState:
     """Decides the state of a copy that has caught up with all its available sources.
 
-    One readable source on an intact volume is enough. With three copies, any two together contain
-    every write that got status 201.
-
-    A refilled copy has lost its own writes, but is judged by the same rule. So while its second
-    source is down, it can be ``COMPLETE`` without a write that only that source still has.
+    One readable source on an intact volume is enough for the copy to count as compared.
     """
     intact = on_kept_volumes(facts.sources)
     readable = (source for source in intact if source.is_reachable and not source.is_unreadable)
@@ -169,6 +170,29 @@ def judge_caught_up(facts: Facts) -> CopyState:
         return CopyState.NOT_CHECKED
     # No intact sources cover the range. Unless its own data was lost, this is the only copy.
     return CopyState.LOST if facts.is_lost else CopyState.COMPLETE
+
+
+def has_every_write(facts: Facts) -> bool:
+    """Whether a copy has every write that got status 201, once it has caught up with its sources.
+
+    Such a write has reached a majority of the copies, so any half of them contains it, rounded up.
+    We wait for no copy that was lost, and for none if all are lost or unreadable.
+
+    An empty copy counts only if it is filled from an open source. It can then lack a write that
+    only an absent source still has, but clients get the same from that open source already.
+    """
+
+    def count(sources: Iterable[Source]) -> int:
+        return count_copies(tuple(source.range for source in sources), facts.range)
+
+    intact = on_kept_volumes(facts.sources)
+    readable = [source for source in intact if not source.is_unreadable]
+    if facts.is_unreadable:  # it could be behind, and merely have no room to catch up
+        return not readable
+    present = [source for source in readable if source.is_reachable and source.is_connected]
+    own = not facts.is_empty or any(source.is_open for source in present)
+    half = count(facts.sources) // 2 + 1
+    return own + count(present) >= min(half, (not facts.is_empty) + count(intact))
 
 
 def on_kept_volumes(sources: Iterable[Source]) -> list[Source]:

@@ -48,7 +48,7 @@ def test_a_late_volume_stays_out_until_adopt(start):
     history = f"replicas=4: create b q=2; upgrade 3; drop b; {ADOPTED}; {start}"
     with SCALING.after(history) as actions:
         assert actions.cluster.unready_pods == ["couchdb-3"]
-        assert "Run `couchdiscover adopt` in a Job" in said(actions.commands.logs["couchdb-3"])
+        assert "Run `couchdiscover adopt`" in said(actions.commands.logs["couchdb-3"])
         for action in ("add a", "adopt", "wait", "settle 4"):
             actions.play(action)
 

@@ -16,44 +16,28 @@ RENAMED = node(0, maps=[OLD_MAP], files=OLD_FILES)
 ONE_OF_TWO = node(0, maps=[OLD_MAP, database("b", DEAD)], files=OLD_FILES)
 """The volume with the other database is not found yet."""
 
-SCALE = "Scale to 1 replica, run `couchdiscover adopt`, and scale up."
-JOB = "Run `couchdiscover adopt` in a Job."
+ADOPT = "Run `couchdiscover adopt`."
 AGAIN = "Create the StatefulSet again (--cascade=orphan)"
 
 
 ADVICE = {
-    "a failed hook kills the node, so a Job cannot reach it": (
+    "all pods answer": (observation(ONE_OF_TWO, node(1), size=2, own_pod=1), ADOPT),
+    "a failed hook kills the node": (
         observation(RENAMED, node(1), size=2, own_pod=1, has_hook=True),
-        SCALE,
+        f"Stop all clients. {AGAIN} without the postStart hook. {ADOPT}",
     ),
-    "a pod is absent, but all volumes are found": (
-        observation(RENAMED, node(1), own_pod=1, absent=(2,)),
-        f"{SCALE} Or run `adopt` in a Job.",
+    "with OrderedReady, a pod cannot start": (
+        observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,)),
+        f"{AGAIN} with podManagementPolicy: Parallel. {ADOPT}",
     ),
-    "with Parallel, that pod can start": (
+    "with Parallel, it can": (
         observation(ONE_OF_TWO, node(1), own_pod=1, starts_in_order=False),
-        JOB,
+        ADOPT,
     ),
-    "a volume is missing, but all pods answer": (
-        observation(ONE_OF_TWO, node(1), size=2, own_pod=1),
-        f"{SCALE} Or run `adopt` in a Job.",
-    ),
-    "without its hook, the empty pod would get requests": (
+    "both": (
         observation(ONE_OF_TWO, node(1), own_pod=1, absent=(2,), has_hook=True),
         f"Stop all clients. {AGAIN} with podManagementPolicy: Parallel and without the "
-        f"postStart hook. {JOB}",
-    ),
-    "a scale-down would remove the pod with the data": (
-        observation(node(0), node(1, maps=[OLD_MAP], files=OLD_FILES), size=2, own_pod=0),
-        JOB,
-    ),
-    "a scale-down would keep the pod that stays out": (
-        observation(RENAMED, node(1, maps=[database("b", 1)]), size=2, own_pod=1),
-        JOB,
-    ),
-    "the empty pods are members already": (
-        observation(RENAMED, node(1, 2), node(2, 1), own_pod=1),
-        JOB,
+        f"postStart hook. {ADOPT}",
     ),
 }
 

@@ -1,46 +1,16 @@
-"""What ``run`` in a pod does if it cannot read Kubernetes, or cannot copy the shared settings.
+"""What ``run`` in a pod does if it cannot copy the shared settings.
 
-Neither failure should keep a verified member from becoming Ready, but neither may let a node serve
-clients before it has joined the cluster.
+That should not keep a verified member from becoming Ready.
 """
 
 import pytest
 
-from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover.engine.runner import TRIES
 from couchdiscover_sandbox.http import Request, Response
-from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import form_cluster, run
-from tests.support.setups.nodes import fail_requests, intercept
+from tests.support.setups.nodes import intercept
 
 POD = "couchdb-0"
-
-
-def run_without_kubernetes(sandbox, timeout="1s", pod=POD):
-    intercept(sandbox, fail_requests(API, path="/", status=503))
-    user, password = sandbox.deployment.user, sandbox.deployment.password
-    return run(
-        sandbox, f"--timeout={timeout}", pod=pod, COUCHDB_USER=user, COUCHDB_PASSWORD=password
-    )
-
-
-def test_without_kubernetes_only_a_verified_member_becomes_ready(make_sandbox):
-    sandbox = form_cluster(make_sandbox(2))
-    run_without_kubernetes(sandbox).expect(0, "because its node is a member")
-    run_without_kubernetes(sandbox, pod=None).expect(4)  # a Job has no node of its own
-    run_without_kubernetes(sandbox, timeout="0").expect(4)  # there is no time to ask the node
-    sandbox.ask(POD, "DELETE", f"/_node/_local/_dbs/{VOLUME_MARKER}")
-    run_without_kubernetes(sandbox).expect(4)
-
-
-def test_without_kubernetes_a_node_without_peers_stays_out(make_sandbox):
-    run_without_kubernetes(form_cluster(make_sandbox(1))).expect(4)
-
-
-def test_without_kubernetes_a_member_without_users_stays_out(make_sandbox):
-    sandbox = form_cluster(make_sandbox(2))
-    sandbox.ask(POD, "DELETE", "/_users")
-    run_without_kubernetes(sandbox).expect(4)
 
 
 def ignore_writes(_, request):

@@ -9,11 +9,8 @@ from functools import partial
 
 import pytest
 
-from couchdiscover_sandbox.http import Wire
-from couchdiscover_sandbox.testbed import API
 from tests.support.checks.guard import random_for
 from tests.support.running.in_process import run_here
-from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import run
 from tests.support.running.scheduler import run_together
 from tests.support.setups.nodes import (
@@ -208,23 +205,6 @@ def test_pods_in_order_are_up_only_when_they_know_the_databases_of_the_first(mak
         assert_opens_again(sandbox, pod)
 
 
-@pytest.mark.parametrize("can_open", [True, False], ids=["opened", "cannot be opened"])
-def test_a_pod_that_gives_up_waiting_for_a_pending_pod_is_ready_only_if_it_is_up(
-    make_sandbox, can_open
-):
-    sandbox = new_nodes(make_sandbox, 2)
-    sandbox.stop("couchdb-1")
-    sandbox.set_phase("couchdb-1", "pending")
-
-    def refuse_to_open(pod, request):
-        is_opening = request.path == MODE and request.is_write and request.json() == "false"
-        return Wire(reset=True) if is_opening and not can_open else None
-
-    intercept(sandbox, refuse_to_open)
-    run(sandbox, QUICK, pod="couchdb-0").expect(0 if can_open else 4)
-    assert is_open(sandbox, "couchdb-0") == can_open
-
-
 def test_the_cluster_is_not_finished_before_the_coordinator_is_admitted(make_sandbox):
     sandbox = new_nodes(make_sandbox, 2)
     ended = run(sandbox, QUICK, pod="couchdb-1").expect(4)
@@ -232,12 +212,12 @@ def test_the_cluster_is_not_finished_before_the_coordinator_is_admitted(make_san
     assert sandbox.node("couchdb-1").map_of("_users") is None
 
 
-def test_a_node_with_its_own_users_starts_while_other_pods_are_pending(make_sandbox):
+def test_a_node_with_its_own_users_waits_for_pending_pods_too(make_sandbox):
     sandbox = new_nodes(make_sandbox, 3)
     stop_pods(sandbox, "couchdb-1", "couchdb-2")
     sandbox.ask("couchdb-0", "PUT", "/_users")
-    run(sandbox, QUICK, pod="couchdb-0").expect(0)
-    assert_opens_again(sandbox, "couchdb-0", QUICK)
+    run(sandbox, QUICK, pod="couchdb-0").expect(4)
+    assert not is_open(sandbox, "couchdb-0")
 
 
 def test_start_alone_opens_a_node_whose_peers_do_not_respond(make_sandbox):
@@ -259,27 +239,6 @@ def test_a_new_pod_joins_while_a_member_is_down(make_sandbox):
     assert_opens_again(sandbox, "couchdb-3")
 
 
-@pytest.mark.slow
-@pytest.mark.in_ci
-@pytest.mark.parametrize("situation", SITUATIONS)
-@pytest.mark.parametrize("write_error", ["", "erofs"], ids=["saved", "read-only"])
-def test_a_pod_that_closes_only_a_new_volume_stays_open(make_sandbox, situation, write_error):
-    """Such a pod has no container that executes ``run`` after a restart of CouchDB."""
-    sandbox = situation(make_sandbox)
-    config = sandbox.node(POD).config
-    config.first_file = {
-        "couchdb": {"maintenance_mode": "true"},
-        "couchdiscover": {"new_volume": "true"},
-    }
-    config.write_error = write_error
-    config.reload()
-    run(sandbox, pod=POD).expect(0)
-    assert is_open(sandbox, POD)
-    if not write_error:
-        sandbox.restart(POD)
-        assert is_open(sandbox, POD)
-
-
 # --- a pod never becomes Ready while its node is closed ---
 
 
@@ -289,35 +248,8 @@ def test_a_member_that_cannot_be_opened_fails_at_the_timeout(make_sandbox):
     intercept(sandbox, fail_requests(POD, path=MODE))
     run(sandbox, QUICK, pod=POD).expect(4)
     sandbox.intercept = None
-    stop_pods(sandbox, "couchdb-0", "couchdb-1")
     run(sandbox, QUICK, pod=POD).expect(0)
     assert is_open(sandbox, POD)
-
-
-def test_only_a_verified_volume_is_opened_without_kubernetes(make_sandbox):
-    sandbox = with_replicated_orders(make_sandbox)
-    start_like_the_chart(sandbox, POD)
-    intercept(sandbox, fail_requests(API, path="/", status=503))
-    login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
-    port = {"COUCHDISCOVER_PORT": str(sandbox.address(POD)[1])}
-    run(sandbox, QUICK, pod=POD, **login, **port).expect(0)
-    assert is_open(sandbox, POD)
-    start_like_the_chart(sandbox, POD, empty=True)
-    run(sandbox, QUICK, pod=POD, **login, **port).expect(4)
-    assert not is_open(sandbox, POD)
-
-
-@pytest.mark.slow
-@pytest.mark.in_ci
-def test_a_restored_volume_is_opened_before_adoption(make_sandbox):
-    sandbox = with_replicated_orders(make_sandbox)
-    sandbox.rename(namespace="other")
-    start_like_the_chart(sandbox, POD)
-    intercept(sandbox, fail_requests(POD, path=MODE))
-    run(sandbox, QUICK, pod=POD).expect(4)
-    sandbox.intercept = None
-    run(sandbox, pod=POD).expect(0)
-    assert_opens_again(sandbox, POD)
 
 
 # --- lost volumes ---

@@ -30,8 +30,7 @@ FIRST, SECOND, THIRD = "couchdb-0", "couchdb-1", "couchdb-2"
 UNNAMED = {FIRST: {"name": "nonode@nohost"}}
 SINGLE = {"couchdb": {"single_node": "true"}}
 
-BOTH_WAYS = "Scale to 1 replica, run `couchdiscover adopt`, and scale up. Or run `adopt` in a Job."
-JOB = "Run `couchdiscover adopt` in a Job."
+ADOPT = "Run `couchdiscover adopt`."
 
 
 def unnamed_with_orders(make, **options):
@@ -48,7 +47,7 @@ def test_an_empty_pod_stays_out_beside_a_renamed_volume(newest_or_real):
     unnamed.stop(FIRST)
     sandbox = newest_or_real(3, volumes={FIRST: unnamed.volume(FIRST)})
     run(sandbox, pod=FIRST).expect(0, changed=set(), steps=[])
-    run(sandbox, pod=SECOND).expect(6, BOTH_WAYS, changed=set(), steps=[])
+    run(sandbox, pod=SECOND).expect(6, ADOPT, changed=set(), steps=[])
     run(sandbox, "adopt").expect(0)
     run(sandbox, pod=SECOND).expect(0)
     assert send_request(sandbox, SECOND, "/orders/first").ok
@@ -75,7 +74,7 @@ def test_adopt_accepts_the_empty_system_databases_of_a_new_pod(make_sandbox, sec
     put(old, FIRST, "/orders")
     put(old, FIRST, "/orders/first", {})
     sandbox = make_sandbox(2, volumes={FIRST: old.volume(FIRST), SECOND: new.volume(FIRST)})
-    run(sandbox, pod=SECOND).expect(6, BOTH_WAYS)
+    run(sandbox, pod=SECOND).expect(6, ADOPT)
     run(sandbox, "adopt").expect(0)
     run(sandbox).expect(0)
     assert send_request(sandbox, SECOND, "/orders/first").ok
@@ -255,17 +254,17 @@ PARALLEL, NO_HOOK = "podManagementPolicy: Parallel", "without the postStart hook
 
 ADVICE = {
     # the first manifest, the history, and what the log of the empty pod says
-    "growth, Parallel": ("replicas=1 named=0", GROWTH, BOTH_WAYS),
+    "growth, Parallel": ("replicas=1 named=0", GROWTH, ADOPT),
     "growth, hook, in order": (
         "replicas=1 named=0 hook=1 parallel=0",
         GROWTH,
-        "Scale to 1 replica",
+        NO_HOOK,
     ),
-    "last empty, OrderedReady": ("parallel=0", RESTORE.format(2), "Scale to 2 replicas"),
-    "last empty, hook": ("hook=1", RESTORE.format(2), "Scale to 2 replicas"),
-    "second empty, Parallel": ("", RESTORE.format(1), f"Delete nothing. {JOB}"),
-    "second empty, OrderedReady": ("parallel=0", RESTORE.format(1), f"{PARALLEL}. {JOB}"),
-    "second empty, hook": ("hook=1", RESTORE.format(1), f"orphan) {NO_HOOK}. {JOB}"),
+    "last empty, OrderedReady": ("parallel=0", RESTORE.format(2), f"Delete nothing. {ADOPT}"),
+    "last empty, hook": ("hook=1", RESTORE.format(2), NO_HOOK),
+    "second empty, Parallel": ("", RESTORE.format(1), f"Delete nothing. {ADOPT}"),
+    "second empty, OrderedReady": ("parallel=0", RESTORE.format(1), f"{PARALLEL}. {ADOPT}"),
+    "second empty, hook": ("hook=1", RESTORE.format(1), f"orphan) {NO_HOOK}. {ADOPT}"),
     "second empty, hook, in order": (
         "hook=1 parallel=0",
         RESTORE.format(1),

@@ -8,7 +8,7 @@ import itertools
 
 import pytest
 
-from couchdiscover.commands.run import command, own_node
+from couchdiscover.commands.run import command
 from couchdiscover.engine.verdicts import Confirm, Done, Wait
 from couchdiscover.observe.copies import comparison
 from couchdiscover_sandbox.http import Wire
@@ -104,11 +104,8 @@ def test_a_database_that_was_created_while_the_pod_was_away_is_not_new(sandbox):
 @pytest.mark.parametrize("timeout", ["0", "5s"])
 @pytest.mark.parametrize("kind", [Wait, Confirm])
 def test_each_timeout_goes_through_may_start(make_sandbox, monkeypatch, kind, timeout):
-    def decide_readiness(_seen, timed_out=None):
-        endless = Wait(reason="Never.") if kind is Wait else Confirm(("always new",))
-        return Done("It was asked.") if timed_out else endless
-
+    endless = Wait(reason="Never.") if kind is Wait else Confirm(("always new",))
     sandbox = form_cluster(make_sandbox(1))
-    for module in (command, own_node):
-        monkeypatch.setattr(module, "decide_readiness", decide_readiness)
+    monkeypatch.setattr(command, "decide_readiness", lambda _: endless)
+    monkeypatch.setattr(command, "decide_at_timeout", lambda *_: Done("It was asked."))
     run(sandbox, f"--timeout={timeout}", pod="couchdb-0").expect(0, last_line="It was asked.")

@@ -12,7 +12,12 @@ from tests.support.setups.documents import ANN_ONLY, of_copies, write
 from tests.support.setups.nodes import intercept, put, start_in_order
 from tests.support.setups.orders import FIRST, POD, SECOND, file_on
 from tests.support.setups.situations import configure
-from tests.support.setups.starts import is_open, killed_at_each_write, start_like_the_chart
+from tests.support.setups.starts import (
+    is_open,
+    killed_at_each_write,
+    not_created,
+    start_like_the_chart,
+)
 
 QUICK = "--timeout=5s"
 MODE = "/_config/couchdb/maintenance_mode"
@@ -61,13 +66,11 @@ def test_the_node_stays_closed_until_it_has_caught_up(make_sandbox, pod):
 
 def test_all_pods_start_in_order(make_sandbox):
     sandbox = start_in_order(after_an_outage(make_sandbox))
-    for pod in sandbox.pods:
-        sandbox.stop(pod)
-        sandbox.set_phase(pod, "pending")
-    for pod in sandbox.pods:
-        sandbox.set_phase(pod, "running")
-        start_like_the_chart(sandbox, pod)
-        run(sandbox, pod=pod).expect(0)
+    for number, pod in enumerate(sandbox.pods, 1):
+        with not_created(sandbox, *sandbox.pods[number:]):
+            sandbox.set_phase(pod, "running")
+            start_like_the_chart(sandbox, pod)
+            run(sandbox, pod=pod).expect(0)
         assert is_open(sandbox, pod)
         sandbox.end_initialization(pod)
     assert not serves_old_answers(sandbox)
@@ -77,7 +80,7 @@ def test_all_pods_start_in_order(make_sandbox):
 @pytest.mark.in_ci
 @pytest.mark.parametrize("peers", [[FIRST], [FIRST, SECOND]], ids=["one", "both"])
 @pytest.mark.parametrize("state", ["down", "silent", "closed", "in the user's mode"])
-def test_the_node_opens_with_what_its_running_peers_have(make_sandbox, peers, state):
+def test_the_node_opens_if_one_peer_runs(make_sandbox, peers, state):
     sandbox = after_an_outage(make_sandbox)
     for peer in peers:
         if state == "down":
@@ -90,21 +93,12 @@ def test_the_node_opens_with_what_its_running_peers_have(make_sandbox, peers, st
             configure(sandbox, [peer], "couchdb/maintenance_mode", "true")
     modes = [sandbox.node(peer).maintenance for peer in peers]
     start_like_the_chart(sandbox, POD)
-    ended = run(sandbox, pod=POD).expect(0)
-    assert is_open(sandbox, POD)
-    assert "Timed out" not in str(ended.json["warnings"])
     has_source = len(peers) == 1 or state not in ("down", "silent")
-    assert ("d1" in file_on(sandbox, POD).docs) is has_source
+    ended = run(sandbox, "--timeout=2m", pod=POD).expect(0 if has_source else 4)
+    assert is_open(sandbox, POD) is has_source
+    assert "Timed out" not in str(ended.json["warnings"])
+    assert not serves_old_answers(sandbox)
     assert [sandbox.node(peer).maintenance for peer in peers] == modes
-
-
-def test_permissions_without_a_majority_are_left_alone(make_sandbox):
-    sandbox = after_an_outage(make_sandbox)
-    sandbox.stop(FIRST)
-    start_like_the_chart(sandbox, POD)
-    ended = run(sandbox, pod=POD).expect(0)
-    assert "different permissions: orders" in str(ended.json["warnings"])
-    assert "correct_security" not in ended.step_kinds
 
 
 @pytest.mark.slow
@@ -117,6 +111,7 @@ def test_a_refilled_copy_votes_only_with_permissions_from_a_client(make_sandbox,
     sandbox.network.skip(60)
     if has_the_change:
         put(sandbox, FIRST, "/orders/_security", ANN_ONLY)
+    start_like_the_chart(sandbox, FIRST)  # so that no peer has been open all the time
     start_like_the_chart(sandbox, POD)
     ended = run(sandbox, pod=POD).expect(0)
     assert ("correct_security" in ended.step_kinds) is has_the_change

@@ -11,6 +11,7 @@ from couchdiscover.commands.run.creation_lock import CreationLock
 from couchdiscover.diagnose.identity import Repair
 from couchdiscover.engine.second_look import SecondLook
 from couchdiscover.observe.copies import watch
+from couchdiscover.observe.copies.missed_settings import SecurityFindings
 from tests.support.checks.guard import random_for
 from tests.support.starts import CASES, Schedule
 
@@ -72,6 +73,6 @@ def test_the_schedules_need_each_rule(rule, monkeypatch):
 
 
 def test_the_schedules_notice_a_starting_pod_with_outvoted_permissions(monkeypatch):
-    monkeypatch.setattr(watch, "find_unequal_security", lambda *_: {})
+    monkeypatch.setattr(watch, "compare_security", lambda *_: SecurityFindings())
     faults = (Schedule(seed).play().faults for seed in range(7, 100, len(CASES)))
     assert any("lacks the _security of most copies" in str(fault) for fault in faults)

@@ -20,8 +20,8 @@ IN_MAINTENANCE = second_node(config=Config(SAME, maintenance="true"))
 
 @cases(
     ("nothing has happened", USUAL, USUAL, False),
-    ("a restart between observations", USUAL, second_node(uptime=5.0), True),
-    ("the uptime is rounded", USUAL, second_node(uptime=99.0), False),
+    ("a restart between observations", USUAL, second_node(started="later"), True),
+    ("time has passed", USUAL, second_node(uptime=110.0), False),
     ("connected again", CUT_OFF, USUAL, True),
     ("still cut off", CUT_OFF, CUT_OFF, False),
     ("the first answer", SILENT, USUAL, False),

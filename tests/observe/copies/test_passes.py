@@ -1,4 +1,4 @@
-"""A starting node with many databases is opened only after CouchDB's passes over all of them.
+"""A starting node with many databases is opened only after CouchDB's pass over all of them.
 
 What could go wrong: we mistake a client's write or an older pass for the end, overlook a large push
 that is still running, wait for a pass that never comes, trust a pass that could not repair
@@ -16,6 +16,7 @@ from tests.support.running.scheduler import run_together
 from tests.support.setups.documents import ANN_ONLY, write
 from tests.support.setups.nodes import fail_requests, intercept, put
 from tests.support.setups.orders import FIRST, POD, file_on
+from tests.support.setups.situations import configure
 from tests.support.setups.starts import is_open, killed_at_each_write, start_like_the_chart
 
 pytestmark = [pytest.mark.slow, pytest.mark.in_ci]
@@ -57,7 +58,7 @@ def assert_nobody_reads_too_early(sandbox, writes, permissions):
     mode = sandbox.node(POD).maintenance
     for name in writes if mode != "true" else ():
         assert "d0" in file_on(sandbox, POD, name).docs, name
-    for name in permissions if mode not in ("true", "nolb") else ():
+    for name in permissions if mode != "true" else ():
         assert file_on(sandbox, POD, name).settings.get("_security") == ANN_ONLY, name
 
 
@@ -91,7 +92,7 @@ def test_one_database_that_is_behind_keeps_the_node_closed(make_sandbox, pod):
     sandbox = miss(with_databases(make_sandbox, names=names), ["db15"], ["db14"])
     ended = come_back(sandbox, ["db15"], ["db14"], pod=pod).expect(0, BY_PASS)
     modes = [kind for kind in ended.step_kinds if kind.endswith("_node")]
-    assert modes == ["sync_node", "admit_new_node", "sync_node", "open_new_node"]
+    assert modes == ["sync_node", "open_new_node"]
     assert "sync_shards" not in ended.step_kinds
     assert " checkpoints done, 0 left" in ended.err
 
@@ -160,6 +161,16 @@ def test_a_node_goes_away_during_a_pass(make_sandbox, event):
     come_back(sandbox, writes, meanwhile=act)
 
 
+@pytest.mark.parametrize("state", ["down", "in the user's mode"])
+def test_no_revocation_is_missed_while_a_peer_cannot_vote(make_sandbox, state):
+    sandbox = miss(with_databases(make_sandbox), [], NAMES[::3])
+    if state == "down":
+        sandbox.stop("couchdb-1")
+    else:
+        configure(sandbox, ["couchdb-1"], "couchdb/maintenance_mode", "true")
+    come_back(sandbox, [], NAMES[::3]).expect(0, BY_PASS)
+
+
 def test_all_pods_start_at_once(make_sandbox):
     sandbox = miss(with_databases(make_sandbox), ["db27"], ["db23"])
     for pod in sandbox.pods:
@@ -197,7 +208,8 @@ def test_a_node_whose_peers_are_down_needs_no_pass(make_sandbox):
     sandbox = with_databases(make_sandbox)
     for pod in sandbox.pods:
         sandbox.stop(pod)
-    ended = come_back(sandbox, [])
+    start_like_the_chart(sandbox, POD)
+    ended = run(sandbox, "--start-alone", pod=POD).expect(0)
     assert "sync_node" not in ended.step_kinds
 
 

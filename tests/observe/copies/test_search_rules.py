@@ -161,7 +161,7 @@ def test_the_counts_of_different_ranges_are_not_compared():
 
 @cases(
     ("few ranges are read", 2, {}, 2, False),
-    ("many are left to a pass", 5, {}, 1, True),
+    ("many are left to a pass, which a sample would slow down", 5, {}, 0, True),
     ("the user wants all copies", 5, {"all_copies": True}, 5, False),
     ("the run does not wait", 5, {"wait_for_copies": False}, 1, False),
     ("the run has no time", 5, {"timeout": 0}, 1, False),

@@ -13,6 +13,10 @@ QUORUM, COPIES = 2, 3
 """How many copies have a write when it is acknowledged, and how many have it in the end."""
 
 
+OPENING_SECONDS = 15.0
+"""How long a run can last after it has copied the local documents, on a busy machine."""
+
+
 @dataclass
 class Absence:
     """The time from an event until its pod is Ready or thawed."""
@@ -51,8 +55,9 @@ def excuse_of_count(
 ) -> Limit | None:
     """Returns the limit by which some node may have answered without a write, if any.
 
-    That node must have missed the write on this day. If it has restarted, both copies that had the
-    write must have been out of its reach. A peer that was merely closed is within reach.
+    That node must have missed the write on this day. If it has restarted, one copy that had the
+    write must have been lost, and the other out of its reach. A peer that was merely closed is
+    within reach.
     """
     today = [absence for absence in absences if absence.settled == count.settled]
     lost = {absence.pod for absence in today if absence.has_lost_volume}
@@ -67,8 +72,8 @@ def excuse_of_count(
             for peer in today
             if peer.began < own.ended and peer.responds_since > own.responds_since
         }
-        if len({*own.unavailable, *down, *lost}) >= QUORUM:
-            return Limit.PEERS_DOWN
+        if lost and len({*own.unavailable, *down, *lost}) >= QUORUM:
+            return Limit.SECOND_POD_DOWN
     return None
 
 
@@ -78,8 +83,13 @@ def lasting_excuse(finding: Finding, absences: Collection[Absence]) -> Limit | N
         return None
     missed = [one for one in absences if one.pod in finding.holders and one.could_miss(due)]
     loss = next((absence for absence in missed if absence.has_lost_volume), None)
-    if finding.name.startswith(LOCAL) and due.value is None and missed:
-        return Limit.LOCAL_DOCUMENT_RETURNS
+    if finding.name.startswith(LOCAL) and due.value is None:
+        if any(one.is_frozen for one in missed):
+            return Limit.FROZEN
+        if any(due.acknowledged > one.ended - OPENING_SECONDS for one in missed):
+            return Limit.JUST_OPENED
+        if any(one.unavailable and _follows_outage(one, absences) for one in missed):
+            return Limit.SETTINGS_TIE
     if finding.name == SECURITY and loss and due.sent < loss.began and len(missed) >= QUORUM:
         return Limit.SECURITY_RESET
     # Clients only purge documents that all copies have, so only a refill still replicates them.
@@ -88,29 +98,34 @@ def lasting_excuse(finding: Finding, absences: Collection[Absence]) -> Limit | N
     return None
 
 
+def _follows_outage(own: Absence, absences: Collection[Absence]) -> bool:
+    """Whether both peers were away at some time during this absence, so that none can vouch."""
+    away = {one.pod for one in absences if one.began < own.ended and one.ended > own.began}
+    return len(away) >= COPIES
+
+
 def excuse_at_start(
-    finding: Finding, out_of_reach: Collection[str], settled: float
+    finding: Finding, unavailable: Collection[str], absences: Sequence[Absence], settled: float
 ) -> Limit | None:
     """Returns the limit by which a pod that has just become Ready may lack a write, if any.
 
-    ``out_of_reach`` has the pods that ``run`` has reported as unavailable, and the pod that has
-    lost its volume on this day. A write is only excused if all of its copies can have been on these
-    pods. For example, one unavailable peer excuses nothing after an ordinary restart, because the
-    other peer has each acknowledged write that the pod has missed. It only excuses a recent
-    ``_security``, because the two remaining copies then have no majority.
+    ``unavailable`` has the pods that ``run`` has reported so. These alone excuse nothing, because
+    a node opens only beside a peer that has each acknowledged write which it has missed. One of the
+    write's copies must also have been lost on this day.
     """
     if (due := finding.due) is None:
         return None
+    lost = {one.pod for one in absences if one.has_lost_volume and one.settled == settled}
+    out_of_reach = {*finding.holders} & {*lost, *unavailable}
     is_everywhere = due.acknowledged < settled and not finding.name.startswith(LOCAL)
-    if len(set(finding.holders) & set(out_of_reach)) >= (COPIES if is_everywhere else QUORUM):
-        return Limit.PEERS_DOWN
-    has_no_majority = finding.pod not in out_of_reach and {*finding.holders} & {*out_of_reach}
-    if finding.name == SECURITY and has_no_majority and not is_everywhere:
-        return Limit.PEERS_DOWN
+    if lost and len(out_of_reach) >= (COPIES if is_everywhere else QUORUM):
+        return Limit.SECOND_POD_DOWN
+    own = [absence for absence in absences if absence.pod == finding.pod][-1]
+    is_tie = out_of_reach - {finding.pod} and _follows_outage(own, absences)
+    if not finding.is_document and is_tie and not is_everywhere:
+        return Limit.SETTINGS_TIE
     if finding.is_document and finding.register.writes[-1] is not due:
         return Limit.BUSY_DOCUMENT
-    if due.is_purge and not is_everywhere:
-        return Limit.PURGE_IS_LATE
     return None
 
 

@@ -66,14 +66,11 @@ class Referee:
         """Checks the files of a pod that has just become Ready.
 
         It reads the files directly, because a client's request could be served by any other copy.
-        Only a refill promises local documents.
         """
         absences, settled = self._cluster.absences, self._ledger.settled
-        lost = {one.pod for one in absences if one.has_lost_volume and one.settled == settled}
-        extras = (SECURITY, LOCAL) if start.pod in lost else (SECURITY,)
         wrong = []
-        for finding in self._in_files(start.pod, start.began, extras):
-            limit = excuse_at_start(finding, lost | start.unavailable, settled)
+        for finding in self._in_files(start.pod, start.began, (SECURITY, LOCAL)):
+            limit = excuse_at_start(finding, start.unavailable, absences, settled)
             if limit := limit or lasting_excuse(finding, absences):
                 self._excuse(finding, limit, is_lasting=finding.name.startswith(LOCAL))
             else:

@@ -123,6 +123,8 @@ class Guard:
                 return self._check_member(node, name, request)
             case ["_node", "_local", "_config", "mem3.redirects" | "couchdiscover", _]:
                 return ""
+            case ["_node", "_local", "_config", "couchdiscover.opened_without", _]:
+                return "" if request.headers.get(PERSIST) == "false" else "it would be saved"
             case ["_node", "_local", "_config", "couchdb", "maintenance_mode"]:
                 return self._check_maintenance(node, request)
             case ["_node", "_local", "_config", "ken", "batch_channels" | "incremental_channels"]:
@@ -211,15 +213,10 @@ class Guard:
         in a drain, the mode may end only after the volume has been refilled.
         """
         owner = node.config.get("couchdiscover", "maintenance")
-        new_volume = node.config.get("couchdiscover", "new_volume")
-        if new_volume and request.json() == "false" and request.headers.get(PERSIST) != "false":
-            return self._check_opening(node)
         if owner in ("start", "join") and request.headers.get(PERSIST) == "false":
             if request.json() == "true":
                 return "the pod is Ready" if self.sandbox.is_ready(self._pod_of(node)) else ""
             return self._check_opening(node)
-        if new_volume and not owner and node.config.write_error:
-            return UNNECESSARY  # the same value again, after CouchDB could not save it
         is_leaving = owner == "drain"
         if owner == "refilled" and node.maintenance == request.json() == "false":
             return UNNECESSARY  # another run has just ended it
@@ -275,13 +272,14 @@ class Guard:
 
         Such a copy may only receive local documents, documents from a drained node's file, and our
         own design documents in ``_replicator``. Local documents may be deleted only during a
-        refill. A setting must have the value of another copy, or be ``ADMINS_ONLY``.
+        start or a refill. A setting must have the value of another copy, or be ``ADMINS_ONLY``.
         """
         if part == "_bulk_docs":
             drained = [other for other in self._nodes.values() if _is_cordoned(other, by=node)]
             old_files = [other.volume.file(path) for other in drained]
             late = {name for file in old_files if file for name in file.docs}
-            is_refill = node.config.get("couchdiscover", "maintenance") in ("refill", "refilled")
+            owner = node.config.get("couchdiscover", "maintenance")
+            is_refill = owner in ("start", "refill", "refilled")
             is_allowed = all(
                 d["_id"] in late
                 or (d["_id"].startswith("_design/couchdiscover-") and "_replicator." in path)

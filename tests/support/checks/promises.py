@@ -87,7 +87,6 @@ EXCUSED_BY_WARNING = {
 
 EXCUSED_BY_PHRASE = {
     "whether it can serve clients": ALL,
-    "whether its shard copies have caught up": ALL,
     "whether it has all settings and connections": Promise.OPEN | Promise.SESSIONS,
     "to have all shard maps": Promise.MAPS,
 }

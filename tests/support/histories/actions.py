@@ -343,9 +343,7 @@ class Actions:
     def _follow(self, text: str) -> bool:
         if self._change_settings(text):
             return True
-        if match := re.search(r"Scale to (\d) replicas?, run `couchdiscover adopt`", text):
-            self._adopt_with_fewer_pods(int(match[1]))
-        elif "podManagementPolicy: Parallel" in text or "without the postStart hook" in text:
+        if "podManagementPolicy: Parallel" in text or "without the postStart hook" in text:
             self._create_again(text)
         elif match := re.search(r"(?:such pods|answer|nodes): (.*?)\. .*delete their doc", text):
             with self._without_hook(is_advised="remove the postStart hook" in text):
@@ -398,15 +396,6 @@ class Actions:
             return False
         self.delete("all")
         return True
-
-    def _adopt_with_fewer_pods(self, replicas: int) -> None:
-        before = self.cluster.replicas
-        self._apply(replicas=replicas)
-        self.wait()
-        result = self.adopt()
-        is_reachable = self.cluster.ready_pods == self.cluster.pods
-        self.referee.expect(is_reachable, "port forwarding fails", result)
-        self._apply(replicas=before)
 
     def _create_again(self, text: str) -> None:
         if "podManagementPolicy: Parallel" in text:

@@ -10,6 +10,7 @@ The *expected* pods are those that the StatefulSet's replica count calls for.
 
 import json
 from base64 import b64encode
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
@@ -120,6 +121,19 @@ class Clients:
         volumes = self._volumes()
         running = filter(self._cluster.is_running, volumes)
         return _documents_on(volumes[pod] for pod in running) - self._deleted
+
+    def replicated(self) -> Documents:
+        """Returns the documents on more than half of the volumes, which can have got status 201."""
+        volumes = self._volumes().values()
+        counts = Counter(document for volume in volumes for document in _documents_on([volume]))
+        majority = {
+            document for document in counts if 2 * counts[document] > len(self._cluster.pods)
+        }
+        return majority - self._deleted
+
+    def can_list(self, pod: str, database: str) -> bool:
+        """Whether a client gets a listing of a database through a pod."""
+        return self.ask(pod, "GET", f"/{database}/_all_docs") is not None
 
     def pods_with_data(self) -> set[str]:
         """Returns the expected pods whose volumes hold more than empty, unshared system

@@ -15,13 +15,13 @@ CAUSES_OF_TWO_CLUSTERS = {
 """The limits under which pods can end up with different databases of the same name."""
 
 WORDS = {
-    Limit.PEERS_DOWN: ["(unavailable)"],
-    Limit.FIRST_POD_ALONE: ["other pods could have a cluster"],
+    Limit.STATUS_202: ["(unavailable)"],
+    Limit.ORDERED_READY: ["is open without"],
     Limit.PASSED_OVER: ["Ready outside this cluster"],
     Limit.TWO_CLUSTERS: ["could hide", "CouchDB ignores copies"],
     Limit.BEFORE_ADOPT: ["databases readable"],
     Limit.NO_WAIT_FOR_COPIES: ["not verified as complete"],
-    Limit.READY_WITH_A_WARNING: ["Cannot open", "may miss doc", "cannot read shard files"],
+    Limit.UNREADABLE_DATABASE: ["Cannot open", "may miss doc", "cannot read shard files"],
     Limit.LAST_COPY: ["missing from all volumes"],
     Limit.PERUSER_DISABLED: ["`[couch_peruser] enable` is false"],
 }

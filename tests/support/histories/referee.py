@@ -25,13 +25,13 @@ from tests.support.histories.limits import CAUSES_OF_TWO_CLUSTERS, WORDS, names,
 from tests.support.running.processes import Result
 from tests.support.running.runs import run
 
-SEPARATE = (Limit.TWO_CLUSTERS, Limit.FIRST_POD_ALONE)
+SEPARATE = (Limit.TWO_CLUSTERS,)
 """The limits under which the pods may have different databases."""
 
 UNREADABLE = (
     Limit.BEFORE_ADOPT,
     Limit.LAST_COPY,
-    Limit.READY_WITH_A_WARNING,
+    Limit.UNREADABLE_DATABASE,
     Limit.NO_WAIT_FOR_COPIES,
 )
 """The limits under which clients may be unable to read some documents."""
@@ -62,6 +62,8 @@ class Referee:
         result = self.logs[pod] = self.command("run", pod, seconds)
         has_succeeded = self._cluster.end_run(pod, result.code)
         self._judge(result, pod)
+        if self._cluster.templates[pod].starts_closed:
+            self._judge_closed(result, pod)
         return has_succeeded
 
     def run_job(self, command: str) -> Result:
@@ -147,8 +149,7 @@ class Referee:
         A report of two clusters is accepted only if the history has done something that causes two.
         """
         has_two_clusters = bool(self.limits & CAUSES_OF_TWO_CLUSTERS)
-        is_told = has_two_clusters and names(result, [Limit.TWO_CLUSTERS])
-        return is_told or names(result, [Limit.FIRST_POD_ALONE])
+        return has_two_clusters and names(result, [Limit.TWO_CLUSTERS])
 
     def _judge_node(self, result: Result, pod: str) -> None:
         """Checks that a pod lists all stored databases and serves their documents, or is
@@ -165,25 +166,63 @@ class Referee:
         is_excused = names(result, UNREADABLE) or Limit.PARTITION in self.limits
         if Limit.BEFORE_ADOPT in self.limits:  # a database can be on a name without a trace
             is_excused |= "Members do not answer" in said(result)
-        promised = clients.available() if names(result, [Limit.PEERS_DOWN]) else stored
-        lacking = promised - clients.served(pod)
+        served, promised = clients.served(pod), stored
+        if names(result, [Limit.STATUS_202]):  # some pods are unavailable
+            promised = clients.available()
+            # A database with a range that has no running copy fails, instead of lacking documents.
+            readable = {database for database in DATABASES if clients.can_list(pod, database)}
+            if not self._opens_without_proof(result, pod):
+                promised |= {each for each in clients.replicated() if each[0] in readable}
+        lacking = promised - served
         self.expect(not lacking or is_excused, "lacks documents", result, detail=str(lacking))
+
+    def _opens_without_proof(self, result: Result, pod: str) -> bool:
+        """Whether ``Limit.STARTS_OPEN`` or ``Limit.ORDERED_READY`` applies to a pod."""
+        cluster = self._cluster
+        logs = [result, *self.logs.values()]  # a peer that has opened so is a poor source, too
+        is_told = any(names(log, [Limit.ORDERED_READY]) for log in logs)
+        return not cluster.templates[pod].starts_closed or (is_told and not cluster.is_parallel)
+
+    def _judge_closed(self, result: Result, pod: str) -> None:
+        """Checks that a verified member has opened if a majority of each range's copies runs."""
+        cluster, node = self._cluster, self._cluster.node(pod)
+        if not (cluster.is_running(pod) and node.maintenance == "true" and result.code == 4):
+            return
+        running = [cluster.node(other) for other in cluster.existing if cluster.is_running(other)]
+        verified = {
+            other.name
+            for other in running
+            if other.dbs.local.get("couchdiscover", {}).get("node") == other.name
+            and other.dbs.local["couchdiscover"].get("at")
+        }
+        if (
+            Limit.PARTITION in self.limits
+            or not {n.name for n in running} <= verified & node.connected
+        ):
+            return
+        ranges = (owners for shards in node.volume.maps() for owners in shards.by_range.values())
+        has_majority = all(2 * len(verified & {*owners}) > len(owners) for owners in ranges)
+        self.expect(not has_majority, "stays closed beside a majority", result)
 
     def _may_lack_databases(self, result: Result, pod: str, databases: set[str]) -> bool:
         has_data = bool(databases.intersection(DATABASES))
         if names(result, [Limit.BEFORE_ADOPT]) and has_data:
             return True
-        return names(result, [Limit.PEERS_DOWN]) and bool(self._limit_while_down(pod, databases))
+        has_absent_pods = names(result, [Limit.STATUS_202])
+        return has_absent_pods and bool(self._limit_while_down(result, pod, databases))
 
-    def _limit_while_down(self, pod: str, databases: set[str]) -> Limit | None:
+    def _limit_while_down(self, result: Result, pod: str, databases: set[str]) -> Limit | None:
         """Returns the limit that allows a pod to lack the databases of pods that are down, if
         any."""
         cluster, with_data = self._cluster, self._clients.pods_with_data()
         members = cluster.node(pod).members
         peers = {other for other in cluster.pods if cluster.name_of(other) in members}
         down = {other for other in with_data if not cluster.is_running(other)}
-        if databases and down & peers:
-            return Limit.PEERS_DOWN
+        if databases and down & peers and self._opens_without_proof(result, pod):
+            return Limit.STARTS_OPEN
+        missing = {database for database, _ in self._clients.replicated()} - databases
+        if databases and down & peers and not missing:
+            return Limit.STATUS_202
         if Limit.NEW_STATEFULSET in self.limits and not any(map(cluster.has_address, down)):
             return Limit.NEW_STATEFULSET
         if Limit.UNDRAINED in self.limits and databases and down:

@@ -105,14 +105,7 @@ class PodExec:
             return Response(400, "Upgrade request required")
         command = parse_qs(request.target.partition("?")[2], keep_blank_values=True)["command"]
         self.commands.append((pod, command))
-        key = (request.headers["sec-websocket-key"] + _KEY_SUFFIX).encode()
-        headers = {
-            "upgrade": "websocket",
-            "connection": "Upgrade",
-            "sec-websocket-accept": b64encode(sha1(key, usedforsecurity=False).digest()).decode(),
-            "sec-websocket-protocol": PROTOCOL,
-        }
-        return Response(101, b"", headers, lambda *ends: _Session(self, pod, *ends).run(command))
+        return handshake(request, lambda *ends: _Session(self, pod, *ends).run(command))
 
     def carry(self, pod: str, stream: int, source: Callable[[], bytes], sink: Action) -> None:
         """Passes one stream on until it ends. Raises OSError if the connection is to break."""
@@ -131,17 +124,58 @@ class PodExec:
                 sink(data)
 
 
-class _Session:
+def handshake(request: Request, serve: Callable[[socket.socket, BinaryIO], None]) -> Response:
+    """Accepts a WebSocket, whose connection is then passed to ``serve``."""
+    key = (request.headers["sec-websocket-key"] + _KEY_SUFFIX).encode()
+    headers = {
+        "upgrade": "websocket",
+        "connection": "Upgrade",
+        "sec-websocket-accept": b64encode(sha1(key, usedforsecurity=False).digest()).decode(),
+        "sec-websocket-protocol": PROTOCOL,
+    }
+    return Response(101, b"", headers, serve)
+
+
+class Messages:
+    """The server's end of a WebSocket, whose messages begin with the number of a stream."""
+
+    def __init__(self, connection: socket.socket, file: BinaryIO) -> None:
+        self._connection, self._file = connection, file
+        self._sending = threading.Lock()
+
+    def send(self, stream: int, data: bytes) -> None:
+        size = 1 + len(data)
+        length = bytes([size]) if size < 126 else struct.pack("!BH", 126, size)
+        with self._sending:
+            self._connection.sendall(bytes([_BINARY]) + length + bytes([stream]) + data)
+
+    def receive(self) -> bytes:
+        """Returns the next data of the first stream, or nothing if the client has left."""
+        read = self._file.read
+        with suppress(OSError, struct.error):
+            kind, size = struct.unpack("!BB", read(2))
+            size &= 0x7F
+            if size >= 126:
+                size = int.from_bytes(read(2 if size == 126 else 8))
+            mask, masked = (read(4) * size)[:size], read(size)
+            if kind == _BINARY and len(masked) == size:
+                data = (int.from_bytes(masked) ^ int.from_bytes(mask)).to_bytes(size)
+                assert data[0] == STDIN
+                return data[1:] or self.receive()
+        return b""
+
+
+class _Session(Messages):
     """One connection, and its process. As in a pod, only the end of its input stops the process."""
 
     def __init__(
         self, server: PodExec, pod: str, connection: socket.socket, file: BinaryIO
     ) -> None:
-        self._server, self._pod, self._connection, self._file = server, pod, connection, file
-        self._sending = threading.Lock()
+        super().__init__(connection, file)
+        self._server, self._pod = server, pod
 
     def run(self, command: Sequence[str]) -> None:
-        self._send(STDOUT, b"")  # the kubelet's sign that the streams are ready
+        self.send(STDOUT, b"")  # the kubelet's sign that the streams are ready
         if not shutil.which(command[0], path=self._server.path):
             self._end(f'exec: "{command[0]}": executable file not found in $PATH: unknown')
             return
@@ -160,12 +194,12 @@ class _Session:
                 stdin.flush()
 
         try:
-            self._server.carry(self._pod, STDIN, self._receive, write)
+            self._server.carry(self._pod, STDIN, self.receive, write)
         except OSError:
             self._disconnect()
         with suppress(BrokenPipeError):
             stdin.close()
-        while self._receive():  # closing a socket with unread data would lose our last messages
+        while self.receive():  # closing a socket with unread data would lose our last messages
             pass
 
     def _report(self, process: subprocess.Popen[bytes]) -> None:
@@ -188,37 +222,16 @@ class _Session:
 
         with pipe:
             try:
-                self._server.carry(self._pod, stream, read, lambda data: self._send(stream, data))
+                self._server.carry(self._pod, stream, read, lambda data: self.send(stream, data))
             except OSError:
                 self._disconnect()
 
     def _end(self, failure: str) -> None:
         status = {"status": "Failure", "message": failure} if failure else {"status": "Success"}
-        self._send(STATUS, json.dumps(status).encode())
+        self.send(STATUS, json.dumps(status).encode())
         self._connection.sendall(struct.pack("!BBH", _CLOSE, 2, 1000))
         self._connection.shutdown(socket.SHUT_WR)
 
     def _disconnect(self) -> None:
         with suppress(OSError):
             self._connection.shutdown(socket.SHUT_RDWR)
-
-    def _send(self, stream: int, data: bytes) -> None:
-        size = 1 + len(data)
-        length = bytes([size]) if size < 126 else struct.pack("!BH", 126, size)
-        with self._sending:
-            self._connection.sendall(bytes([_BINARY]) + length + bytes([stream]) + data)
-
-    def _receive(self) -> bytes:
-        """Returns the next data for the process's input, or nothing if the client has left."""
-        read = self._file.read
-        with suppress(OSError, struct.error):
-            kind, size = struct.unpack("!BB", read(2))
-            size &= 0x7F
-            if size >= 126:
-                size = int.from_bytes(read(2 if size == 126 else 8))
-            mask, masked = (read(4) * size)[:size], read(size)
-            if kind == _BINARY and len(masked) == size:
-                data = (int.from_bytes(masked) ^ int.from_bytes(mask)).to_bytes(size)
-                assert data[0] == STDIN
-                return data[1:] or self._receive()
-        return b""

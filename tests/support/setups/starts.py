@@ -1,11 +1,12 @@
 """Starts pods as our chart does, with CouchDB in maintenance mode, and kills their runs."""
 
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from itertools import count
 
 from tests.support.checks.guard import Guard
 from tests.support.running.scheduler import KILLED, Scheduler
-from tests.support.setups.nodes import Make, send_request
+from tests.support.setups.nodes import Make, send_request, stop_pods
 from tests.support.setups.sandbox import Sandbox
 
 
@@ -46,3 +47,14 @@ def killed_at_each_write(prepare: Callable[[], Sandbox], pod: str) -> Iterator[t
         if code != KILLED:
             break
     assert writes > 2
+
+
+@contextmanager
+def not_created(sandbox: Sandbox, *pods: str) -> Iterator[None]:
+    """Lets the StatefulSet's status say that these pods do not exist yet."""
+    stop_pods(sandbox, *pods)
+    hidden = {pod: sandbox.existing.pop(pod) for pod in pods}
+    sandbox.publish()
+    yield
+    sandbox.existing.update(hidden)
+    sandbox.publish()

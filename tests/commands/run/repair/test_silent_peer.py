@@ -189,3 +189,17 @@ def test_couchdb_completes_abandoned_requests_beside_a_frozen_peer(real_sandbox)
         assert databases_behind(sandbox, paths) == []
     finally:
         peer.send_signal(signal.SIGCONT)
+
+
+def test_answered_requests_for_many_databases_extend_the_timeout(make_sandbox):
+    sandbox = with_databases(make_sandbox, MANY_NAMES)
+    lose_pushes(sandbox, MANY_NAMES)
+
+    def slow_down(_pod, request):
+        if request.path.endswith("/_sync_shards"):
+            sandbox.network.sleep(4)  # instead of a hundred times the databases
+
+    intercept(sandbox, slow_down)
+    ended = run(sandbox, "--timeout=60s", pod=POD).expect(0)
+    assert "timeout" not in ended.json["message"]
+    assert ended.step_kinds == ["sync_shards"]

@@ -8,7 +8,7 @@ persisted, so both vanish together when CouchDB restarts. The owners are:
 | owner        | ``owner.mode`` | meaning                                                       |
 |--------------|----------------|---------------------------------------------------------------|
 | START        | "true"         | the node has just started, and could be empty or behind       |
-| JOIN         | "nolb"         | peers may use it, but it has yet to join, or to get _security |
+| JOIN         | "nolb"         | peers may use it, but it has yet to join, or to be adopted    |
 | REFILL       | "true"         | clients must not read a new, empty volume until it is filled  |
 | DRAIN        | "nolb"         | only ``/_up`` fails, which takes the pod out of the Service   |
 | ENDED_REFILL | "false"        | the refill's mode has ended, and no run should start it again |
@@ -19,21 +19,20 @@ without an owner. The writes are therefore ordered so that the owner survives if
 if two runs overlap. One gap remains when both happen at once (see ``end_maintenance``).
 
 A mode from the pod's ini file also ends only in memory, so that it returns with each restart of
-CouchDB, after which the pod executes ``run`` again (``couchdiscover/reopen``). A pod that sets
-``NEW_VOLUME`` instead does not do that, so there we persist the end.
+CouchDB, after which the pod executes ``run`` again (``couchdiscover/reopen``).
 
 The functions raise CouchFailure if a request fails.
 """
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
-from couchdiscover.cluster.nodes import MAINTENANCE_OWNER, NEW_VOLUME, MaintenanceOwner
-from couchdiscover.commands.run.repair.apply.saving import save_setting
+from couchdiscover.cluster.nodes import MAINTENANCE_OWNER, OPENED_WITHOUT, MaintenanceOwner, Node
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.config import config_of
-from couchdiscover.observe.copies.outages import UPTIME_TOLERANCE_SECONDS
+from couchdiscover.observe.readers import Readers
 
 MODE_SETTING = "couchdb", "maintenance_mode"
 
@@ -51,39 +50,52 @@ def begin_maintenance(writer: NodeWriter, owner: MaintenanceOwner, *, is_on: boo
     writer.set_in_memory(*MAINTENANCE_OWNER, owner)
 
 
-def admit_node(writer: NodeWriter, uptime: float) -> None:
+def admit_node(writer: NodeWriter, started: str) -> None:
     """Reduces the mode in which a node has started to nolb, unless another run has ended it.
 
     If another run opened the node between our reading and our write, we would close it again. So
     both runs hold the node's ``CreationLock``, and the write expires before that lock does.
     """
     sections = writer.config()
-    if config_of(sections).maintenance_owner.awaits_opening and _is_same_start(writer, uptime):
+    if config_of(sections).maintenance_owner.awaits_opening and _is_same_start(writer, started):
         writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.JOIN)
         writer.set_in_memory(*MODE_SETTING, MaintenanceOwner.JOIN.mode, decided_on=sections)
         # Again, because after a restart in between, nolb would pass for the operator's.
         writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.JOIN, decided_on=sections)
 
 
-def open_node(writer: NodeWriter, uptime: float = 0.0) -> None:
+def open_node(writer: NodeWriter, started: str) -> None:
     """Ends the mode in which a node has started, unless a refill has taken it over."""
-    if _is_same_start(writer, uptime):
+    if _is_same_start(writer, started):
         end_maintenance(writer, MaintenanceOwner.START, MaintenanceOwner.JOIN)
 
 
-def _is_same_start(reader: NodeReader, uptime: float) -> bool:
-    """Whether the node has not restarted, and missed more writes, since we saw this uptime."""
-    started_at = int(reader.dbs_info().instance_start_time) / 1e6
-    return reader.server_time - started_at >= uptime - UPTIME_TOLERANCE_SECONDS
+def _is_same_start(reader: NodeReader, started: str) -> bool:
+    """Whether the node has not restarted, and missed more writes, since we have observed it."""
+    return reader.dbs_info().instance_start_time == started
 
 
-def try_to_open(reader: NodeReader, uptime: float = 0.0) -> bool:
-    """Opens a node outside the loop. Returns whether that mode is verified to be over, and does
-    not raise."""
-    with suppress(CouchFailure):
-        open_node(NodeWriter(reader), uptime)
-        return not config_of(reader.config()).maintenance_owner.awaits_opening
-    return False
+@contextmanager
+def recording_absent_peers(readers: Readers, node: Node) -> Iterator[None]:
+    """Keeps ``OPENED_WITHOUT`` true on all nodes, around the opening of ``node``.
+
+    A record that stays too long only makes a peer trust that node less. So we write it before the
+    opening, and delete it afterwards on both sides, for peers that may have opened meanwhile.
+    """
+    observation, writer = readers.observation, NodeWriter(readers.of_pod(node.pod))
+    peers = [peer for peer in observation.nodes if peer.name in node.members - {node.name}]
+    serving = {peer.name for peer in peers if not peer.is_in_maintenance}
+    members = node.members if observation.mapped_on(node.name) else frozenset()
+    absent = members - {node.name, *serving, *observation.outside_volumes}
+    for name in sorted(absent):
+        writer.set_in_memory(OPENED_WITHOUT, name, "true")
+    yield
+    for peer in (p for p in peers if p.name in absent or node.name in p.config.opened_without):
+        with suppress(CouchFailure):
+            other = NodeWriter(readers.of_pod(peer.pod))
+            if all(config_of(each.config()).maintenance != "true" for each in (writer, other)):
+                other.delete_in_memory(OPENED_WITHOUT, node.name)
+                writer.delete_in_memory(OPENED_WITHOUT, peer.name)
 
 
 def end_maintenance(writer: NodeWriter, *owners: MaintenanceOwner) -> None:
@@ -94,11 +106,7 @@ def end_maintenance(writer: NodeWriter, *owners: MaintenanceOwner) -> None:
         return  # the node has restarted, or another run was faster
     # JOIN also owns the full mode, if an admission was killed halfway or the node has restarted.
     own_modes = ("true", owner.mode) if owner.awaits_opening else (owner.mode,)
-    if config.starts_in_maintenance:
-        # The mode goes first, because without NEW_VOLUME it would pass for the operator's.
-        save_setting(writer, *MODE_SETTING, "false", is_secret=False)
-        save_setting(writer, *NEW_VOLUME, "false", is_secret=False)
-    elif config.maintenance in own_modes:
+    if config.maintenance in own_modes:
         writer.set_in_memory(*MODE_SETTING, "false")
     # After a refill, leave ENDED_REFILL behind, so that a later run does not put the
     # node back into maintenance mode for the same lost volume.

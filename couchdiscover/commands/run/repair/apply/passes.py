@@ -38,16 +38,17 @@ def start_pass(readers: Readers, target: str) -> Pass:
         for source, own in transfers
         if (info := infos.get(source)) and own in infos
     ]
-    written = readers.ask(wanted, lambda _: target, _write_mark).values
+    written = readers.ask(wanted, lambda _: target, _write_mark)
     # Edits of `_nodes` on two nodes would conflict, so we use the same node as all our other edits.
     # But a node that has just started could lack the latest revision.
     editor = min(observation.nodes, key=lambda node: (node.awaits_admission, node.name))
     marks = list[Mark]()
     with suppress(CouchFailure):
         NodeWriter(readers.of_pod(editor.pod)).touch_member(target)
-        marks = [mark for mark in wanted if written.get(mark)]
-    closed = frozenset(node.name for node in observation.nodes if node.is_in_maintenance)
-    return Pass(target, marks, len(marks), readers.names, closed, readers.now())
+        # A node that cannot store a mark, as on a full disk, could fail to store the pushes too.
+        marks = [] if written.failures else [mark for mark in wanted if written.values[mark]]
+    databases = observation.mapped_on(target).databases if marks else []
+    return Pass(target, marks, len(marks), readers.names, databases, readers.now())
 
 
 def _write_mark(reader: NodeReader, mark: Mark) -> bool:

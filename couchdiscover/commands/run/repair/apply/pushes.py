@@ -10,7 +10,7 @@ the replications between the other nodes when their turn comes. So after the fir
 abandon each further request almost at once, and CouchDB waits for all of them at the same time.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
@@ -41,7 +41,7 @@ def request_pushes(
     """
     # Phase 1: wait for each response. `all` stops at the first timeout, and leaves the databases
     # after that one in the iterator.
-    remaining = iter(databases)
+    remaining = _reporting(databases, readers, report)
     if all(_request_sync(writer, database) for database in remaining):
         return
     writer.membership()  # raises if this node is the silent one
@@ -50,12 +50,18 @@ def request_pushes(
         "is unreachable. Continuing without waiting for CouchDB's responses."
     )
     # Phase 2: a peer is silent, so send the other requests and ignore their timeouts.
-    for sent, database in enumerate(remaining):
+    for database in remaining:
         if readers.pool.deadline.has_run_out:
             raise CouchFailure("no time is left for the remaining databases")
         shard_map = readers.observation.maps.get(database)
         ranges = len(shard_map.by_range) if shard_map else 1
         _request_sync(writer, database, abandon_after=ranges * SECONDS_PER_RANGE)
+
+
+def _reporting(databases: Sequence[str], readers: Readers, report: ReportProgress) -> Iterator[str]:
+    """Yields the databases, and counts each as progress once its request has been sent."""
+    for sent, database in enumerate(databases):
+        yield database
         # Reporting progress extends --timeout. With --no-wait-for-copies we may be a postStart
         # hook, and killing a slow hook kills CouchDB too. So we then report none.
         if readers.observation.policy.wait_for_copies:
