@@ -1,7 +1,7 @@
 """The entry point of the container ``reopen``: ``python -m couchdiscover.reopen [OPTION]...``.
 
 The options are passed on to ``run``. The variable LOCAL_D names CouchDB's folder ``etc/local.d``,
-if that is on a volume which outlives CouchDB's container.
+if that is on a volume which outlives CouchDB's container. DATA names its data folder.
 """
 
 import os
@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from threading import Thread
 
+from couchdiscover.reopen.compactions import delete_unfinished
 from couchdiscover.reopen.ini import maintain
 from couchdiscover.reopen.watch import Probe, supervise
 
@@ -17,4 +18,6 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # PID 1 ignores SIGTERM otherwise
     if folder := os.getenv("LOCAL_D"):
         Thread(target=maintain, args=[Path(folder)], daemon=True).start()
-    sys.exit(supervise(Probe(), [sys.executable, "-m", "couchdiscover", "run", *sys.argv[1:]]))
+    data = os.getenv("DATA", "")
+    probe = Probe(when_down=lambda: delete_unfinished(Path(data))) if data else Probe()
+    sys.exit(supervise(probe, [sys.executable, "-m", "couchdiscover", "run", *sys.argv[1:]]))

@@ -11,7 +11,7 @@ import select
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -39,7 +39,10 @@ writable even if its other files are not."""
 class Probe:
     """A lasting connection to the plain HTTP port, which the pod's readiness probe uses too."""
 
-    def __init__(self, port: int = 5984) -> None:
+    def __init__(self, port: int = 5984, when_down: Callable[[], None] = lambda: None) -> None:
+        """``when_down`` is called once each time that CouchDB is found not to listen any more."""
+        self._when_down = when_down
+        self._is_down = False
         # Without a timeout, a node that is merely slow is not taken for one that has restarted.
         self._connection = HTTPConnection("localhost", port)
 
@@ -49,9 +52,13 @@ class Probe:
         try:
             self._connection.request("GET", "/_up")
             body = self._connection.getresponse().read()
-        except (OSError, HTTPException):
+        except (OSError, HTTPException) as error:
             self._connection.close()
+            if isinstance(error, ConnectionRefusedError) and not self._is_down:
+                self._is_down = True
+                self._when_down()
             return None
+        self._is_down = False
         try:
             return str(json.loads(body)["status"])
         except (ValueError, LookupError, TypeError):

@@ -2,6 +2,7 @@
 # ../../charts/couchdb-cluster.
 
 couchdiscover:
+  image: &image localhost/couchdiscover:1.0.0 # change it here, so that the container `reopen` below gets it too
   rebalance: true # gives new nodes their share of the data
   # The drain and join hooks, which run before and after an upgrade, need more memory because they move data. This is
   # enough for 100,000 databases. It is merged into couchdiscover.resources, and takes precedence where both set a
@@ -18,8 +19,7 @@ couchdb:
   clusterSize: 3
 
   # No volume is ever deleted for you. After a scale-down, run `couchdiscover volume prune`. The drain hook refuses
-  # to scale up onto old PVCs, because the official chart's readiness probe would let clients reach such a pod before it is
-  # a member.
+  # to scale up onto old PVCs, because the official chart cannot declare that its pods are Ready only as members.
   persistentVolumeClaimRetentionPolicy:
     enabled: true
     whenScaled: Retain
@@ -29,8 +29,11 @@ couchdb:
     size: 10Gi
 
   couchdbConfig:
-    # couchdb:
-    #   uuid: required. Use the output of `openssl rand -hex 16`, and never change it.
+    couchdb:
+      # uuid: required. Use the output of `openssl rand -hex 16`, and never change it.
+      maintenance_mode: true # so that nobody reads the outdated or empty copies of a starting node
+    couchdiscover:
+      maintenance: start # allows couchdiscover to end that mode
     couch_peruser:
       cluster_start_period: 60 # seconds; if `_users` does not exist by then, CouchDB disables per-user databases
     fabric:
@@ -59,12 +62,33 @@ couchdb:
     limits:
       memory: 1Gi
 
-  # On a busy machine, the default liveness probe kills CouchDB before it has started, and also while a drain restarts
-  # it.
+  # Executes `couchdiscover run` whenever CouchDB has started, which opens the node once it has caught up. The official
+  # chart cannot pass the Secret's name to a sidecar, so it reads the credentials through the Kubernetes API.
+  sidecars:
+    - name: reopen
+      image: *image
+      command: [/opt/couchdiscover/bin/python3, -m, couchdiscover.reopen]
+      env:
+        - name: DATA # where it deletes the files of interrupted compactions
+          value: /data
+      volumeMounts:
+        - name: database-storage
+          mountPath: /data
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities:
+          drop: [ALL]
+      resources:
+        requests:
+          cpu: 50m
+          memory: 48Mi
+        limits:
+          memory: 128Mi
+
+  # The chart's liveness probe fails in maintenance mode, so it would kill a node that is catching up.
   livenessProbe:
-    initialDelaySeconds: 60
-    timeoutSeconds: 5
-    failureThreshold: 12
+    enabled: false
   readinessProbe:
     periodSeconds: 5
     timeoutSeconds: 5

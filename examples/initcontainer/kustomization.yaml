@@ -5,8 +5,8 @@ resources:
   # Creates the Secret and the ConfigMap unless they exist. Remove this line if a controller creates
   # them.
   - ../credentials
-  - rbac.yaml
-  - couchdb.yaml
-  - networkpolicy.yaml
-components:
-  - ../image
+  - ../statefulset
+  - ../statefulset/networkpolicy
+patches:
+  - target: {kind: StatefulSet}
+    path: patch.yaml

@@ -7,5 +7,6 @@ resources:
   # them.
   - ../credentials
   - ../statefulset
+  - ../statefulset/networkpolicy
   - couchdiscover # if you already have a StatefulSet, apply only this folder
   - networkpolicy.yaml

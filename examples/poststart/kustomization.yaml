@@ -5,8 +5,8 @@ resources:
   # Creates the Secret and the ConfigMap unless they exist. Remove this line if a controller creates
   # them.
   - ../credentials
-  - rbac.yaml
-  - couchdb.yaml
-  - networkpolicy.yaml
-components:
+  - ../statefulset
+  - ../statefulset/networkpolicy
+components: # in this order, because ../image must also rename the hook's image
+  - hook
   - ../image

@@ -12,7 +12,7 @@ import yaml
 from tests.support.cluster.counting import DOCUMENTS, counting, create, fill
 from tests.support.cluster.kubectl import patch
 from tests.support.manifests.examples import EXAMPLES
-from tests.support.manifests.helm import OFFICIAL_CHART
+from tests.support.manifests.helm import OFFICIAL_CHART, plain_official_values
 from tests.support.pages.example_copies import copy_example, copy_for_workflow
 from tests.support.pages.terminal import Terminal
 from tests.support.waiting import wait_until
@@ -133,9 +133,7 @@ def test_rehearsals(terminal):
 
     # Helm reads couchdb/couchdb as a folder if there is one, so it needs no repository.
     shutil.copytree(OFFICIAL_CHART, terminal.folder / "couchdb" / "couchdb")
-    values = yaml.safe_load((EXAMPLES / "helm" / "values.yaml").read_text())["couchdb"]
-    values["couchdbConfig"]["couchdb"] = {"uuid": "0123456789abcdef" * 2}
-    (terminal.folder / "values.yaml").write_text(json.dumps(values))
+    (terminal.folder / "values.yaml").write_text(json.dumps(plain_official_values()))
     terminal.follow(PAGE, "helm template")
     assert "kind: StatefulSet" in (terminal.folder / "couchdb.yaml").read_text()
 

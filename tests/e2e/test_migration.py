@@ -14,9 +14,16 @@ import pytest
 import yaml
 
 from tests.support.cluster.clients import MEMBERS, USER
+from tests.support.cluster.counting import assert_restarts_are_unnoticed
 from tests.support.cluster.kubectl import GET, LOG_IN
 from tests.support.manifests.examples import EXAMPLES, ROOT
-from tests.support.manifests.helm import CHART, OFFICIAL_CHART, assert_failed
+from tests.support.manifests.helm import (
+    CHART,
+    OFFICIAL_CHART,
+    assert_failed,
+    name_image,
+    plain_official_values,
+)
 from tests.support.pages.blocks import block_of
 from tests.support.pages.remedies import copy_database
 from tests.support.waiting import wait_until
@@ -86,10 +93,9 @@ def assert_each_has_a_copy(namespace, pods, session):
 
 @pytest.mark.runs(EXISTING, "couchdiscover check", "helm install", "kubectl logs", "helm uninstall")
 def test_the_official_chart_gets_the_cronjob(namespace, cluster, reader, client):
-    values = example("helm/values.yaml")["couchdb"] | {"clusterSize": 1, "createAdminSecret": True}
+    values = plain_official_values() | {"clusterSize": 1, "createAdminSecret": True}
     repository, _, tag = cluster.couchdb_image.rpartition(":")
     values["image"] = values["initImage"] = {"repository": repository, "tag": tag}
-    values["couchdbConfig"]["couchdb"] = {"uuid": UUID}
     values["resources"]["requests"]["cpu"] = "20m"
     write("old.yaml", values)
     cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", "--values=old.yaml")
@@ -132,7 +138,8 @@ def test_a_parent_chart_adds_hooks_that_guard_and_scale(namespace, cluster, read
         dependency |= {"repository": f"file://{source}", "version": ">= 0.0.0-0"}
     write("Chart.yaml", chart)
     saved = json.loads(cluster.succeed("get", "values", "db", "--output=json"))
-    write("my-values.yaml", {"couchdb": saved, "couchdiscover": {"image": cluster.image}})
+    write("my-values.yaml", {"couchdb": saved})
+    name_image(Path(), cluster.image)
     before = namespace.get("secret", "db-couchdb")["data"]
     assert "--replicas=2" in reader.follow(EXISTING, "helm dependency update")
     assert "The write test passed" in reader.follow(EXISTING, "helm upgrade --install")
@@ -145,6 +152,11 @@ def test_a_parent_chart_adds_hooks_that_guard_and_scale(namespace, cluster, read
     reader.replacements["clusterSize=4"] = "clusterSize=3"
     reader.follow(EXISTING, "helm upgrade db")
     namespace.assert_data_on(FIRST, 3)
+
+
+def test_a_pod_of_the_parent_chart_restarts_under_a_counting_client(namespace):
+    assert_restarts_are_unnoticed(namespace, PODS, OFFICIAL_SERVICE)
+    assert namespace.ask(FIRST, "/counted", "DELETE")["ok"]
 
 
 def start_curl(clients):

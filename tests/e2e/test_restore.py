@@ -243,7 +243,7 @@ def edit_the_clones_files(reader):
     spec["replicas"] = 1
     (data,) = spec["volumeClaimTemplates"]
     spec["volumeClaimTemplates"] = [data | {"metadata": {"name": "views"}}, data]
-    (couchdb,) = spec["template"]["spec"]["containers"]
+    couchdb, _ = spec["template"]["spec"]["containers"]
     couchdb["resources"] = {}
     couchdb["volumeMounts"].append({"name": "views", "mountPath": "/views"})
     path.write_text(yaml.safe_dump_all([*others, settings, statefulset]))

@@ -124,6 +124,8 @@ def test_the_example_renders_nothing_random_and_deletes_no_volume(example, make_
         ("couchdb.fullnameOverride=shop", "couchdiscover.statefulset=shop-couchdb"),
         ("couchdb.extraSecretName=from-vault", "couchdiscover.secret=from-vault"),
         ("couchdb.createAdminSecret=true", "couchdb.createAdminSecret=false"),
+        ("couchdb.livenessProbe.enabled=true", "couchdb.livenessProbe.enabled=false"),
+        ("couchdb.serviceAccount.enabled=false", "couchdb.serviceAccount.enabled=true"),
     ],
 )
 def test_the_example_names_the_value_to_set(example, value, advice):
@@ -132,6 +134,17 @@ def test_the_example_names_the_value_to_set(example, value, advice):
     assert f"Set {advice}" in refused.stdout
     objects = render(example, UUID, value, advice)
     assert (f"Job/{SECRETS}" in objects) == ("from-vault" not in value)
+
+
+@pytest.mark.parametrize(
+    ("value", "refusal"),
+    [
+        ("couchdb.sidecars[0].name=mine", "No node would leave maintenance mode"),
+        ("couchdiscover.image=mine:1", "Name your image in this chart's own values.yaml"),
+    ],
+)
+def test_the_example_refuses_pods_that_nothing_would_open(example, value, refusal):
+    assert_failed(helm("template", "db", str(example), f"--set={UUID}", f"--set={value}"), refusal)
 
 
 def test_the_example_refuses_the_values_of_the_official_chart(example):

@@ -21,6 +21,7 @@ from tests.support.manifests.examples import (
     find,
 )
 from tests.support.manifests.validation import validate, violations
+from tools.pages import example_script
 
 PODS = [document for document in documents() if document.pod]
 
@@ -49,7 +50,18 @@ def test_names_are_valid():
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="needs kubectl")
 @pytest.mark.parametrize("folder", FOLDERS)
 def test_kubectl_accepts_the_kustomization(folder):
-    subprocess.run(["kubectl", "kustomize", EXAMPLES / folder], check=True)
+    text = subprocess.check_output(["kubectl", "kustomize", EXAMPLES / folder])
+    if folder in STATEFULSETS:
+        assert find(folder, "StatefulSet") in yaml.safe_load_all(text)
+
+
+@pytest.mark.parametrize("folder", STATEFULSETS)
+def test_each_pod_starts_closed_with_the_charts_guards_and_is_reopened(folder):
+    assert example_script.MANIFEST.read_text() == example_script.render(), "Run `nox -s pages`."
+    pod = find(folder, "StatefulSet")["spec"]["template"]
+    assert "maintenance = start" in pod["spec"]["initContainers"][0]["command"][-1]
+    assert container(pod, "reopen")["command"][-1] == "couchdiscover.reopen"
+    assert "--no-wait-for-copies" not in str(pod)
 
 
 def test_pods_meet_the_restricted_standard():
@@ -59,9 +71,8 @@ def test_pods_meet_the_restricted_standard():
 
 @pytest.mark.parametrize("folder", STATEFULSETS)
 def test_the_network_policy_opens_the_right_ports(folder):
-    """Nodes can reach each other's Erlang ports. couchdiscover and clients can reach only 5984."""
+    """Only nodes can reach the Erlang ports. couchdiscover and clients can reach 5984."""
     policy = find(folder, "NetworkPolicy", "couchdb")["spec"]
-    inside = {5984} if folder in ("initcontainer", "poststart") else set()
     for document in PODS:
         assert document.pod
         labels = document.pod.get("metadata", {}).get("labels", {})
@@ -76,18 +87,17 @@ def test_the_network_policy_opens_the_right_ports(folder):
         }
         is_node = policy["podSelector"]["matchLabels"].items() <= labels.items()
         client = set() if document.path.parent.name in ("compose", "credentials") else {5984}
-        assert ports == ({4369, 9100} | inside if is_node else client), str(document)
+        assert ports == ({4369, 9100, 5984} if is_node else client), str(document)
 
 
 def test_each_folder_has_its_own_rbac_objects():
-    """So you can delete one example and keep another. ``initcontainer`` and ``poststart`` may share
-    theirs, since you can apply only one of them."""
+    """So you can delete one example and keep another."""
     owners: dict[tuple[str, str], set[str]] = {}
     for document in documents():
         kind, folder = document.content["kind"], document.path.parent.name
         if kind in ("ServiceAccount", "Role", "RoleBinding"):
             folders = owners.setdefault((kind, document.content["metadata"]["name"]), set())
-            folders.add("pods" if folder in ("initcontainer", "poststart") else folder)
+            folders.add(folder)
     assert {key: folders for key, folders in owners.items() if len(folders) > 1} == {}
 
 
@@ -99,7 +109,8 @@ def test_only_the_restore_has_sort_options():
 
 def test_the_image_is_set_in_one_place():
     """Each kustomization whose own files name our image includes the folder ``image``."""
-    for folder in {document.path.parent for document in PODS} - {EXAMPLES / "compose"}:
+    folders = {document.path.parent for document in PODS if document.path.name != "patch.yaml"}
+    for folder in folders - {EXAMPLES / "compose"}:
         content = yaml.safe_load((folder / "kustomization.yaml").read_text())
         components = [(folder / name).resolve() for name in content.get("components", ())]
         files = [

@@ -36,7 +36,7 @@ def ours():
 @pytest.mark.slow
 def test_the_chart_and_the_examples_mask_the_same_settings(ours):
     assert ours >= SESSION_SECRET
-    assert lists_in(document.content for document in documents()) == [ours] * 3
+    assert lists_in(document.content for document in documents()) == [ours]
 
 
 @pytest.mark.slow

@@ -3,18 +3,15 @@
 The containers and scripts of ``examples/`` run in the sandbox, so no Kubernetes cluster is needed.
 """
 
-import subprocess
-
 import pytest
 import yaml
 
-from tests.support.manifests.examples import EXAMPLES, container, containers, documents, find
+from tests.support.manifests.examples import containers, documents
 from tests.support.running.processes import PASSWORD
 from tests.support.running.runs import fork_server, form_cluster, run
 from tests.support.setups.nodes import (
     ask,
     assert_ready,
-    fail_requests,
     intercept,
     pretend_uptime,
     put,
@@ -31,7 +28,8 @@ def credentials(sandbox):
 
 def play(sandbox, folder, pod=None):
     """Runs couchdiscover with the arguments in a folder, and with the permissions of its Role."""
-    sandbox.api.allow_only(find(folder, "Role")["rules"])
+    (role, *_) = (each.content for each in documents(folder) if each.content["kind"] == "Role")
+    sandbox.api.allow_only(role["rules"])
     (arguments,) = (
         container.get("args", [])
         for document in documents(folder)
@@ -93,48 +91,17 @@ def test_a_rehearsal_of_the_files(folder, tmp_path):
         },
         {"kind": "ConfigMap", "metadata": {"name": "couchdb-uuid"}, "data": uuid},
     ]
-    file = tmp_path / "credentials.yaml"
-    file.write_text(yaml.safe_dump_all([{"apiVersion": "v1", **obj} for obj in objects]))
-    words = ["demo", "--manifest", str(file), str(EXAMPLES / folder)]
-    if folder == "job":
-        words += [str(EXAMPLES / "job" / "couchdiscover"), str(EXAMPLES / "statefulset")]
+    file = tmp_path / "couchdb.yaml"
+    manifests = [each.content for each in documents(folder)]
+    file.write_text(yaml.safe_dump_all([*manifests, *({"apiVersion": "v1", **o} for o in objects)]))
+    words = ["demo", "--manifest", str(file)]
     ended = fork_server().start(*words, environment={}, verbose=False).wait()
     assert ended.code == 0, ended.out + ended.err
 
 
-def is_ready(sandbox, pod, folder):
-    """Runs the script of the readinessProbe, which writes a file in the container."""
-    couchdb = container(find("job", "StatefulSet")["spec"]["template"], "couchdb")
-    *shell, script = couchdb["readinessProbe"]["exec"]["command"]
-    host, port = sandbox.address(pod)
-    script = script.replace("localhost/5984", f"{host}/{port}")
-    script = script.replace("/tmp/joined", str(folder / pod))
-    variables = {**credentials(sandbox), "NODENAME": sandbox.nodes[pod].name.partition("@")[2]}
-    return subprocess.run([*shell, script], env=variables, check=False).returncode == 0
-
-
-def test_pods_become_ready_when_they_have_joined(newest_or_real, tmp_path):
-    sandbox = newest_or_real(2)
-    assert not any(is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods)
-    form_cluster(sandbox)
-    assert all(is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods)
-    sandbox.stop("couchdb-1")
-    assert [is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods] == [True, False]
-
-
-@pytest.mark.parametrize("status", [404, 500])
-def test_a_pod_is_not_ready_before_its_membership_is_known(make_sandbox, tmp_path, status):
-    """An error response also lacks ``decom``, so its absence alone does not prove membership."""
-    sandbox = form_cluster(make_sandbox(2))
-    intercept(sandbox, fail_requests("couchdb-1", path="/_node/_local/_nodes/", status=status))
-    assert [is_ready(sandbox, pod, tmp_path) for pod in sandbox.pods] == [True, False]
-    sandbox.intercept = None
-    assert is_ready(sandbox, "couchdb-1", tmp_path)
-
-
 @pytest.mark.slow
 @pytest.mark.in_ci
-def test_a_drained_pod_that_returns_is_not_ready_before_it_has_joined(make_sandbox, tmp_path):
+def test_a_drained_pod_that_returns_stays_closed_until_it_has_joined(make_sandbox):
     """Its old volume has the shard maps of the time when it was drained."""
     sandbox = form_cluster(make_sandbox(4))
     assert run(sandbox, "drain", "--replicas", "3").code == 0
@@ -143,7 +110,18 @@ def test_a_drained_pod_that_returns_is_not_ready_before_it_has_joined(make_sandb
     assert run(sandbox).code == 0
     sandbox.scale(4, running=False)
     sandbox.restore("couchdb-3", volume)
+    sandbox.starts_closed = True
     sandbox.start("couchdb-3")
-    assert not is_ready(sandbox, "couchdb-3", tmp_path)
-    assert run(sandbox).code == 0
-    assert is_ready(sandbox, "couchdb-3", tmp_path)
+    statuses = []
+
+    def note_membership_at_opening(pod, request, proceed):
+        if request.path.endswith("/couchdb/maintenance_mode") and b"false" in request.body:
+            statuses.append(
+                len(sandbox.ask("couchdb-0", "GET", "/_membership").json()["cluster_nodes"])
+            )
+        return proceed()
+
+    intercept(sandbox, note_membership_at_opening)
+    assert ask(sandbox, "couchdb-3", "/_up")["status"] == "maintenance_mode"
+    assert play(sandbox, "initcontainer", "couchdb-3").code == 0
+    assert statuses == [4]

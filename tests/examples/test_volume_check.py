@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from couchdiscover.reopen.compactions import delete_unfinished
 from couchdiscover.reopen.ini import OUR_FILE, START_CLOSED
 from tests.support.manifests.examples import find
 from tests.support.manifests.helm import CLUSTER_CHART, render
@@ -140,7 +141,7 @@ def test_a_full_disk_is_named_and_only_stops_a_node_without_data(volume, has_dat
 
 
 @pytest.mark.parametrize("label", ["", "couchdb-0"], ids=["plain", "with --keep-labels"])
-@pytest.mark.parametrize("source", ["chart", "initcontainer"])
+@pytest.mark.parametrize("source", ["chart", "statefulset"])
 def test_a_copy_of_a_pod_is_refused_before_its_volume_is_touched(volume, source, label):
     command = first_command(source)
     variables = dict.fromkeys(("VOLUME", "DATA", "LOCAL_D"), str(volume))
@@ -175,21 +176,13 @@ def test_a_mode_in_the_values_does_not_get_our_owner(mode, is_ours):
     assert ("LOCAL_D" in str(pod["containers"])) is is_ours
 
 
-@pytest.mark.parametrize("saved", ["", "true"])
-def test_the_example_starts_closed_unless_the_user_has_saved_a_mode(volume, saved):
-    (volume / "docker.ini").write_text(f"[couchdb]\nmaintenance_mode = {saved}\n")
-    variables = {"PATH": os.defpath, "POD": "a", "POD_IN_LABEL": "a", "LOCAL_D": str(volume)}
-    subprocess.run(first_command("initcontainer"), env=variables, check=True)
-    assert (volume / OUR_FILE).read_bytes() == (b"" if saved else START_CLOSED)
-
-
 def prepare(source, folder, release="3.5.2", place="prod"):
     """Runs a pod's first container on the volume ``folder/data``, and returns its errors."""
     for path in ("data", "local.d", "image/etc/local.d", f"image/lib/couch-{release}"):
         (folder / path).mkdir(parents=True, exist_ok=True)
     (folder / "hosts").write_text(f"10.0.0.1 db-0.nodes.{place}.svc.cluster.local db-0\n")
     script = first_command(source)[-1].replace("/opt/couchdb/", f"{folder}/image/")
-    script = script.replace(" /data/", f" {folder}/data/").replace("/etc/hosts", f"{folder}/hosts")
+    script = script.replace("/etc/hosts", f"{folder}/hosts")
     variables = dict.fromkeys(("VOLUME", "DATA"), f"{folder}/data")
     variables |= {"PATH": os.defpath, "POD": "db-0", "POD_IN_LABEL": "db-0"}
     variables |= {"LOCAL_D": f"{folder}/local.d"}
@@ -198,7 +191,7 @@ def prepare(source, folder, release="3.5.2", place="prod"):
     return ended.stderr.decode()
 
 
-@pytest.mark.parametrize("source", ["chart", "initcontainer", "poststart", "statefulset"])
+@pytest.mark.parametrize("source", ["chart", "statefulset"])
 @pytest.mark.parametrize(
     ("release", "has_marker", "refuses"),
     [("3.3.3", True, True), ("3.3.3", False, False), ("3.4.3", True, False)],
@@ -211,9 +204,34 @@ def test_a_release_that_would_empty_the_files_does_not_start(
     assert ("would empty the files" in prepare(source, tmp_path, release)) is refuses
 
 
-def test_a_volume_keeps_its_node_away_from_each_other_place(tmp_path):
+@pytest.mark.parametrize("saved", ["", "true"])
+def test_the_example_starts_closed_unless_the_user_has_saved_a_mode(tmp_path, saved):
+    (tmp_path / "local.d").mkdir()
+    (tmp_path / "local.d/docker.ini").write_text(f"[couchdb]\nmaintenance_mode = {saved}\n")
+    assert prepare("statefulset", tmp_path) == ""
+    assert (tmp_path / "local.d" / OUR_FILE).read_bytes() == (b"" if saved else START_CLOSED)
+
+
+@pytest.mark.parametrize("source", ["chart", "statefulset", "reopen"])
+def test_only_the_files_of_interrupted_compactions_are_deleted(tmp_path, source):
+    kept = {MAPS, SHARD, f"{SHARD}.compact", f".aside/{SHARD}.compact.data"}
+    nested = SHARD.replace("orders", "shop/orders")
+    for file in (*kept, f"{SHARD}.compact.data", f"{nested}.compact.meta"):
+        put(tmp_path, "data", file)
+    if source == "reopen":
+        delete_unfinished(tmp_path / "data")
+    else:
+        assert prepare(source, tmp_path) == ""
+    files = (tmp_path / "data").rglob("*.couch*")
+    assert {str(file.relative_to(tmp_path / "data")) for file in files} - {
+        ".couchdiscover-places"
+    } == kept
+
+
+@pytest.mark.parametrize("source", ["chart", "statefulset"])
+def test_a_volume_keeps_its_node_away_from_each_other_place(tmp_path, source):
     def blocked_in(place):
-        assert prepare("chart", tmp_path, place=place) == ""
+        assert prepare(source, tmp_path, place=place) == ""
         return set(re.findall(r'"db-7\.nodes\.(\w+)', (tmp_path / "local.d/inetrc").read_text()))
 
     assert [*map(blocked_in, ("prod", "prod", "copy", "third", "prod"))] == [

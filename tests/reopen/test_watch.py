@@ -93,6 +93,24 @@ def test_a_killed_run_is_repeated_although_the_node_is_open(server):
             assert ended.result(30) == 5
 
 
+def test_each_stop_of_couchdb_is_reported_once_and_a_lost_connection_never():
+    stops = []
+    with socket.socket() as reserved:  # keeps the port, but refuses connections
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        reserved.bind(("127.0.0.1", 0))
+        probe = Probe(reserved.getsockname()[1], lambda: stops.append(True))
+        for count in (1, 2):
+            assert [probe.status(), probe.status()] == [DOWN, DOWN]
+            assert len(stops) == count
+            server = socket.create_server(reserved.getsockname(), reuse_port=True)
+            with server, ThreadPoolExecutor() as pool:
+                status = pool.submit(probe.status)
+                with answer(server, b'{"status": "ok"}'):
+                    assert status.result(30) == OPEN
+                assert probe.status() is DOWN
+                assert len(stops) == count
+
+
 class StoppedProbe(Probe):
     """Finds the node closed, and raises what SIGTERM raises once the file exists."""
 

@@ -17,8 +17,28 @@ This template renders nothing. It stops Helm with an explanation if a value woul
 {{- fail "The official chart would render random secrets. Set couchdb.createAdminSecret=false, and name your Secret in couchdb.extraSecretName." }}
 {{- end }}
 
+{{- /* Helm replaces lists instead of merging them, so the user's own sidecars remove ours. */}}
+{{- $reopen := dict }}
+{{- range .Values.couchdb.sidecars }}
+{{- if eq .name "reopen" }}
+{{- $reopen = . }}
+{{- end }}
+{{- end }}
+{{- if not $reopen }}
+{{- fail "No node would leave maintenance mode. Copy the container reopen from values.yaml into your couchdb.sidecars." }}
+{{- end }}
+{{- if .Values.couchdb.livenessProbe.enabled }}
+{{- fail "The liveness probe would kill a node that is catching up. Set couchdb.livenessProbe.enabled=false." }}
+{{- end }}
+{{- if not .Values.couchdb.serviceAccount.enabled }}
+{{- fail "The container reopen could not read the StatefulSet. Set couchdb.serviceAccount.enabled=true." }}
+{{- end }}
+
 {{- if .Subcharts.couchdiscover }}
 {{- $hooks := .Subcharts.couchdiscover }}
+{{- if ne $reopen.image $hooks.Values.image }}
+{{- fail (printf "The container reopen would use the image %s instead of %s. Name your image in this chart's own values.yaml, where both get it." $reopen.image $hooks.Values.image) }}
+{{- end }}
 {{- $name := include "couchdb.fullname" .Subcharts.couchdb }}
 {{- if ne $name (include "couchdiscover.statefulset" $hooks) }}
 {{- fail (printf "The hooks would not find the StatefulSet. Set couchdiscover.statefulset=%s." $name) }}

@@ -2,8 +2,9 @@
 #
 # Apply it together with the StatefulSet, or later. It waits for objects that do not exist yet.
 #
-# Run it again after a CouchDB pod or container has restarted: ../again/ has the command. Until then, the
-# administrator's sessions can fail on other nodes. ../../cronjob/ does this automatically.
+# If your pods lack the container `reopen` of ../../statefulset/, run it again after CouchDB has restarted:
+# ../again/ has the command. Until then, the administrator's sessions can fail on other nodes.
+# ../../cronjob/ does this automatically.
 #
 # If your StatefulSet has another name, see docs/how-to/manifests.md#another-name.
 apiVersion: v1
@@ -56,7 +57,7 @@ metadata:
   labels:
     app.kubernetes.io/name: couchdiscover
   # annotations:
-  #   # For Argo CD. Do not use PostSync: it waits for Ready pods, and the pods wait for this Job. If you
+  #   # For Argo CD. Do not use PostSync: it waits for Ready pods, which can wait for this Job. If you
   #   # use waves, give the Job the wave of the StatefulSet, and everything that waits for the cluster
   #   # this wave or a later one.
   #   argocd.argoproj.io/hook: Sync

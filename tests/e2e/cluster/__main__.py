@@ -34,8 +34,8 @@ from tests.e2e.cluster.programs import ARGO_CD, HELM, HELM_3, KIND, KUBERNETES
 CANNOT_START = 77
 """The exit code with which Automake and Meson report a skipped test."""
 
-RELEASED = "94c966cc47a2fbc2e7bf9a09fb0d2cf9d02a4c2e"
-"""The oldest commit from which users upgrade."""
+RELEASED = "6d923741344ba1da4b91c7dc2e8887a3b855bdda"
+"""The commit that counts as released."""
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]

@@ -1,7 +1,7 @@
 """Shows that no pod serves incomplete copies, which answer with status 200 but too few rows."""
 
 from collections import Counter
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from tests.support.cluster.clients import MEMBERS, start_pod
 from tests.support.setups.large_database import VIEW, document, store
@@ -92,3 +92,35 @@ def counting(namespace, pod, service, database, has_outage=False):
         namespace.kubectl("delete", "pod", "counter", "--now")
     assert counts.keys() - {"failed"} == {str(DOCUMENTS)}, counts
     assert has_outage or counts["failed"] < counts.total() / 2, counts
+
+
+def assert_restarts_are_unnoticed(namespace, pods, service):
+    """The last pod misses documents, and returns twice: in a new container, and on a new volume."""
+    first, *_, last = pods
+    create(namespace, first, "counted")
+    namespace.signal_couchdb(last, "STOP")
+    fill(namespace, first, "counted", copies=2)
+    leftover = "/opt/couchdb/data/shards/interrupted.couch.compact.data"
+    namespace.bash(last, f"touch {leftover}")
+    namespace.kill_couchdb(last, becomes_ready=False)
+    with counting(namespace, first, service, "counted"):
+        _wait_until_open(namespace, last)
+        assert namespace.bash(last, f"test -e {leftover} || echo gone").strip() == "gone"
+        volumes = namespace.get("pod", last)["spec"]["volumes"]
+        (claim,) = (
+            each["persistentVolumeClaim"] for each in volumes if "persistentVolumeClaim" in each
+        )
+        namespace.kubectl("delete", "pvc", claim["claimName"], "--wait=false")
+        namespace.kubectl("delete", "pod", last)
+        _wait_until_open(namespace, last)
+    assert namespace.count_own_documents(last, "counted") == DOCUMENTS + 1  # with the view
+
+
+def _wait_until_open(namespace, pod):
+    def is_open():
+        with suppress(AssertionError, ValueError):  # until CouchDB has started
+            return namespace.ask(pod, "/_up")["status"] == "ok"
+        return False
+
+    wait_until(is_open, 400, pause=2)
+    namespace.kubectl("wait", "--for=condition=Ready", "pod", pod, "--timeout=120s")

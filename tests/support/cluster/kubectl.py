@@ -77,11 +77,17 @@ header."""
 Json = dict[str, Any]
 
 
-def overlay(folder: Path, example: str, patches: list[Json], images: dict[str, str]) -> Path:
+def overlay(
+    folder: Path,
+    example: str,
+    patches: list[Json],
+    images: dict[str, str],
+    examples: Path = EXAMPLES,
+) -> Path:
     """Creates a kustomization of an example with other images and patches. Returns its folder."""
     top = folder / f"overlay-{secrets.token_hex(4)}"
     for name in {example.partition("/")[0], "credentials", "image", "statefulset"}:
-        shutil.copytree(EXAMPLES / name, top / name)
+        shutil.copytree(examples / name, top / name)
     replaced = [
         {"name": name, "newName": image.rpartition(":")[0], "newTag": image.rpartition(":")[2]}
         for name, image in images.items()

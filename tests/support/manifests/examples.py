@@ -18,6 +18,7 @@ FOLDERS = sorted(
 """The folders for kustomize. ``helm`` is not among them: it is a chart, see ``test_chart.py``."""
 STATEFULSETS = ["job", "initcontainer", "poststart", "restore"]
 """The folders that contain a CouchDB StatefulSet."""
+PATCHES = {path.relative_to(EXAMPLES).parts[0]: path for path in EXAMPLES.rglob("patch.yaml")}
 
 OUR_IMAGE: str = yaml.safe_load((EXAMPLES / "image" / "kustomization.yaml").read_text())["images"][
     0
@@ -25,7 +26,7 @@ OUR_IMAGE: str = yaml.safe_load((EXAMPLES / "image" / "kustomization.yaml").read
 """The name of couchdiscover's image, without a tag. It depends on the repository's owner."""
 
 FOR_HELM = {"helm", "values"}
-NO_MANIFESTS = {"kustomization.yaml", "workflow.yaml"}
+NO_MANIFESTS = {"kustomization.yaml", "workflow.yaml", "patch.yaml"}
 
 YAML = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The C loader if it is available, because every test process parses the examples."""
@@ -54,15 +55,59 @@ class Document:
 
 
 def documents(folder: str = "") -> list[Document]:
-    """Returns all objects in a folder, by default in all folders."""
-    folders = [folder, "statefulset"] if folder in ("job", "restore") else [folder]
+    """Returns all objects in a folder, by default in all folders.
+
+    A folder with a cluster also has the shared objects, with its patch applied.
+    """
+    if not folder:
+        patched = (each for name in PATCHES for each in documents(name))
+        return [*_read(""), *(each for each in patched if each.path.name == "patch.yaml")]
+    shared = _read("statefulset") if folder in STATEFULSETS else []
+    if folder == "restore":
+        shared = [each for each in shared if each.content["kind"] != "NetworkPolicy"]
+    if patch := PATCHES.get(folder):
+        (operations,) = _parse(patch)
+        shared = [
+            Document(patch, _patched(each.content, operations))
+            if each.content["kind"] == "StatefulSet"
+            else each
+            for each in shared
+        ]
+    return [*_read(folder), *shared]
+
+
+def _read(folder: str) -> list[Document]:
     return [
         Document(path, content)
-        for name in folders
-        for path in sorted((EXAMPLES / name).rglob("*.yaml"))
+        for path in sorted((EXAMPLES / folder).rglob("*.yaml"))
         if path.name not in NO_MANIFESTS and path.relative_to(EXAMPLES).parts[0] not in FOR_HELM
         for content in copy.deepcopy(_parse(path))
     ]
+
+
+def _patched(content: Object, operations: Any) -> Object:
+    """Applies a JSON patch, so that the usual tests need no kustomize. One test compares both."""
+
+    def locate(pointer: str) -> tuple[Any, Any]:
+        parent: Any = content
+        *steps, last = (int(step) if step.isdigit() else step for step in pointer.split("/")[1:])
+        for step in steps:
+            parent = parent[step]
+        return parent, last
+
+    for operation in copy.deepcopy(operations):
+        if "from" in operation:
+            parent, key = locate(operation["from"])
+            is_moved = operation["op"] == "move"
+            operation["value"] = parent.pop(key) if is_moved else copy.deepcopy(parent[key])
+        parent, key = locate(operation["path"])
+        if operation["op"] == "remove":
+            del parent[key]
+        elif key == "-":
+            parent.append(operation["value"])
+        else:
+            parent[key] = operation["value"]
+    return content
 
 
 @functools.cache

@@ -66,6 +66,20 @@ def assert_failed(ended: subprocess.CompletedProcess[str], reason: str) -> None:
     assert re.search(reason, ended.stdout), ended.stdout
 
 
+def name_image(chart: Path, image: str) -> None:
+    """Writes couchdiscover's image into a copy of ``examples/helm``, as its values say."""
+    values = chart / "values.yaml"
+    values.write_text(re.sub(r"(?<=&image )\S+", image, values.read_text()))
+
+
+def plain_official_values() -> dict[str, Any]:
+    """Returns the values of ``examples/helm`` for the official chart, without couchdiscover."""
+    values: dict[str, Any] = yaml.safe_load((EXAMPLES / "helm/values.yaml").read_text())["couchdb"]
+    del values["sidecars"], values["couchdbConfig"]["couchdiscover"]
+    values["couchdbConfig"]["couchdb"] = {"uuid": "0123456789abcdef" * 2}
+    return values
+
+
 def example_chart(folder: Path) -> Path:
     """Copies ``examples/helm`` with its dependencies into a folder, and returns the copy."""
     chart = folder / "example"
@@ -116,7 +130,8 @@ class Release:
     def install(self, *options: str) -> subprocess.CompletedProcess[str]:
         """Installs or upgrades the release, without reusing the values of the last revision."""
         repository, _, tag = self.couchdb_image.rpartition(":")
-        values = [UUID, f"couchdiscover.image={self.image}", "couchdb.resources.requests.cpu=50m"]
+        name_image(self.chart, self.image)
+        values = [UUID, "couchdb.resources.requests.cpu=50m"]
         for image in ("couchdb.image", "couchdb.initImage"):
             values += [f"{image}.repository={repository}", f"{image}.tag={tag}"]
         values_and_options = [*(f"--set-string={value}" for value in values), *options]

@@ -81,8 +81,6 @@ class Terminal(Shell):
             for name, image in images.items()
         ]
         _edit_kustomization(self.folder / parent / "image", images=entries)
-        # The StatefulSet does not include that file, and this cluster can lack CouchDB's image.
-        _edit_kustomization(self.folder / parent / "statefulset", components=["../image"])
 
 
 def _changed(block: str, changes: Mapping[str, str]) -> str:

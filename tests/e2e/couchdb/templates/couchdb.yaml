@@ -12,6 +12,10 @@ metadata: {name: {{ .Values.fullnameOverride | default .Release.Name }}-svc-couc
 spec: {selector: {{ $labels }}, ports: [{port: 5984}]}
 ---
 apiVersion: v1
+kind: ServiceAccount
+metadata: {name: {{ $name }}}
+---
+apiVersion: v1
 kind: ConfigMap
 metadata: {name: {{ $name }}}
 data:
@@ -35,6 +39,7 @@ spec:
   template:
     metadata: {labels: {{ $labels }}}
     spec:
+      serviceAccountName: {{ include "couchdb.serviceAccount" . }}
       securityContext: {{ toJson .Values.podSecurityContext }}
       initContainers: # as root, the image's entrypoint fails on a file that it cannot change
         - name: init-copy
@@ -57,6 +62,9 @@ spec:
           volumeMounts:
             - {name: database-storage, mountPath: /opt/couchdb/data}
             - {name: copy, mountPath: /opt/couchdb/etc/default.d/20-chart.ini, subPath: chart.ini}
+        {{- range .Values.sidecars }}
+        - {{ toJson . }}
+        {{- end }}
       volumes: [{name: config, configMap: {name: {{ $name }}}}, {name: copy, emptyDir: {}}]
   volumeClaimTemplates:
     - metadata: {name: database-storage}

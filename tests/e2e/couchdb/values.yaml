@@ -1,0 +1,1 @@
+serviceAccount: {enabled: true}
