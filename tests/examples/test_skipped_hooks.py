@@ -1,12 +1,13 @@
 """Which hooks ``charts/couchdb-cluster`` runs, depending on what it finds in the cluster.
 
-The two tables are the specification of ``templates/_skips.tpl``. They guard against a skipped hook
-that had work to do, such as a drain or a refusal. ``tests/e2e`` runs the Jobs.
+The tables are the specification of ``templates/_skips.tpl`` and ``check-cluster.yaml``. They guard
+against a skipped hook that had work to do, such as a drain or a refusal. ``tests/e2e`` runs Jobs.
 """
 
 import base64
 import copy
 import json
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -125,6 +126,7 @@ def case(name, jobs, *steps, before=()):
 
 PVC = "PersistentVolumeClaim"
 OF_RELEASE = {"meta.helm.sh/release-name": "db"}
+OURS = {"couchdiscover/statefulset": "db-couchdb"}
 NEEDS_JOIN = [CREDENTIALS, JOIN]
 
 INSTALLATIONS = [
@@ -139,7 +141,7 @@ INSTALLATIONS = [
     case("variables", NEEDS_JOIN, "couchdiscover.env[0].name=A,couchdiscover.env[0].value=b"),
     case("a PVC of an earlier installation", ALL, put(f"{PVC}/data-db-couchdb-7")),
     case("a PVC of the official chart", ALL, put(f"{PVC}/database-storage-db-couchdb-0")),
-    case("the StatefulSet exists", ALL, put(STATEFULSET), "--take-ownership"),
+    case("the StatefulSet exists", ALL, put(STATEFULSET, labels=OURS), "--take-ownership"),
     case("another StatefulSet of the release", ALL, put("StatefulSet/b", annotations=OF_RELEASE)),
     case("the same by its label", ALL, put("StatefulSet/b", labels={"release": "db"})),
 ]
@@ -215,6 +217,54 @@ def test_the_jobs_of_an_upgrade(cluster, jobs, before, values, changes):
     assert jobs_at("rollback", objects) == {*ALL}
 
 
+def pvc(name, **metadata):
+    obj = {"metadata": {"name": name, **metadata}, "spec": {"volumeName": "disk"}}
+    return lambda objects: objects.update({f"{PVC}/{name}": obj})
+
+
+def running(count, **conditions):
+    pods = [{"name": f"db-couchdb-{ordinal}"} for ordinal in range(count)]
+    obj = {
+        "metadata": {"name": "a", "labels": {"kubernetes.io/service-name": "db-couchdb-nodes"}},
+        "endpoints": [{"targetRef": pod, "conditions": conditions} for pod in pods],
+    }
+    return lambda objects: objects.update({"EndpointSlice/a": obj})
+
+
+DELETED = {"deletionTimestamp": LATER}
+NO_STATEFULSET = delete(STATEFULSET)
+OFFICIAL_PVC = pvc("database-storage-db-couchdb-0", labels={"release": "db"})
+OTHER_ALIAS = put("StatefulSet/db-a-couchdb", labels=OURS, annotations=OF_RELEASE)
+
+DANGERS = {
+    "a PVC is being deleted": ("#rescue-deleted-pvcs", pvc("data-db-couchdb-2", **DELETED)),
+    "also without a StatefulSet": ("#rescue", NO_STATEFULSET, pvc("data-db-couchdb-4", **DELETED)),
+    "also that of a new pod": ("#rescue", "replicas=4", pvc("data-db-couchdb-3", **DELETED)),
+    "a pruned PVC": ("", pvc("data-db-couchdb-3", **DELETED)),
+    "another application's PVC": ("", pvc("data-old-db-couchdb-0", **DELETED)),
+    "another chart's StatefulSet": ("not from this", edit(STATEFULSET, "metadata.labels", {})),
+    "the official chart's PVCs": ("has left PVCs", NO_STATEFULSET, OFFICIAL_PVC),
+    "after their migration": ("", NO_STATEFULSET, OFFICIAL_PVC, pvc("data-db-couchdb-0")),
+    "a changed alias": ("Restore the alias", NO_STATEFULSET, OTHER_ALIAS),
+    "a second cluster": ("", NO_STATEFULSET, OTHER_ALIAS, "besideOtherClusters=true"),
+    "more orphaned pods than replicas": ("Use 4 replicas first", NO_STATEFULSET, running(4)),
+    "as many": ("", NO_STATEFULSET, running(3)),
+    "the pods of an uninstallation": ("", NO_STATEFULSET, running(4, terminating=True)),
+    "a scale-down": ("", running(3), "replicas=2"),
+}
+
+
+@pytest.mark.parametrize("danger", DANGERS)
+def test_a_proven_danger_is_refused_without_hooks(cluster, danger):
+    refusal, *steps = DANGERS[danger]
+    install(cluster)
+    for change in (step for step in steps if callable(step)):
+        change(cluster.objects)
+    values = [UPGRADE, "--no-hooks", *(step for step in steps if isinstance(step, str))]
+    with pytest.raises(AssertionError, match=str(refusal)) if refusal else nullcontext():
+        assert cluster.render(CLUSTER_CHART, *values)
+
+
 def test_the_receipt_of_an_upgrade_is_only_for_its_statefulset(cluster):
     install(cluster)
     store_receipt(cluster, cluster.render(CLUSTER_CHART, UPGRADE, "config.log.level=notice"))
@@ -282,6 +332,9 @@ def test_helm_3_reads_only_what_a_deployer_must_be_allowed_to_read(cluster):
     install(cluster, *values)
     cluster.reads.clear()
     cluster.render(CLUSTER_CHART, *values, version=HELM_3)
+    statefulset = cluster.objects.pop(STATEFULSET)
+    cluster.render(CLUSTER_CHART, *values, version=HELM_3)
+    cluster.objects[STATEFULSET] = statefulset
     upgrade = cluster.render(CLUSTER_CHART, UPGRADE, *values, version=HELM_3)
     assert jobs_at("upgrade", upgrade) == set()
 

@@ -1,6 +1,6 @@
 {{/*
 Decides which hooks have nothing to do in this installation or upgrade, because each Job costs five seconds or more,
-even if it finds no work. This is the only template that reads the cluster.
+even if it finds no work. Only this template and check-cluster.yaml read the cluster.
 
 A hook is skipped only on positive evidence. If `lookup` finds nothing, as under Argo CD and in `helm template`, all
 hooks run. Helm fails if a lookup is forbidden, so we read only ConfigMaps, which Helm needs anyway, and what the hooks'
@@ -90,11 +90,6 @@ to do. So we leave `config` out of the pods' checksum, except for the settings t
   {{- $isSettled := eq (int $status.observedGeneration) (int $live.metadata.generation) }}
   {{- range list $live.spec.replicas $status.replicas $status.updatedReplicas $status.readyReplicas }}
     {{- $isSettled = and $isSettled (eq (int .) (int $values.replicas)) }}
-  {{- end }}
-
-  {{- /* The drain hook refuses an upgrade while a PVC is being deleted. */}}
-  {{- range $pvcs.items }}
-    {{- $isSettled = and $isSettled (not .metadata.deletionTimestamp) }}
   {{- end }}
 
   {{- $keepsImage := false }}

@@ -16,6 +16,7 @@ KINDS = {
     "v1": ["ConfigMap", "PersistentVolumeClaim", "Secret", "Service", "ServiceAccount"],
     "apps/v1": ["StatefulSet"],
     "batch/v1": ["CronJob", "Job"],
+    "discovery.k8s.io/v1": ["EndpointSlice"],
     "networking.k8s.io/v1": ["NetworkPolicy"],
     "policy/v1": ["PodDisruptionBudget"],
     "rbac.authorization.k8s.io/v1": ["Role", "RoleBinding"],
