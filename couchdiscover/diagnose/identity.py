@@ -373,3 +373,15 @@ def uuid_at_risk(observation: Observation) -> Mapping[str, str]:
         return {}
     uuid = uuid_to_keep(observation) if any(node.finished for node in observation.nodes) else ""
     return {uuid: ""} if uuid else {}
+
+
+def shortened_credentials(observation: Observation) -> dict[str, str]:
+    """Finds a user name or a password of which CouchDB reads only a part."""
+    return {cause: ""} if (cause := observation.shortened_credentials) else {}
+
+
+def shortened_before_installation(observation: Observation) -> dict[str, str]:
+    """Finds the same, but only while no pod that runs, or could be running, has been in use."""
+    is_used = any(node.has_seen_setup or node.has_databases for node in observation.nodes)
+    is_new = observation.nodes and not is_used and not observation.unseen_pods
+    return shortened_credentials(observation) if is_new else {}

@@ -2,8 +2,8 @@
 
 The variables can be set for couchdiscover itself, or be read from the CouchDB container's template.
 Their values are not always what CouchDB ends up using, because the official image writes them to an
-ini file. For example, CouchDB reads the password "secret ;x" as "secret", since the rest is a
-comment. We shorten the values in the same way, so that the login succeeds.
+ini file (``ini_values.py``). We shorten the values in the same way, so that a running cluster stays
+usable, and note that, so that ``check`` reports it, and ``run`` forms no cluster with them.
 
 We also recognize values with which no login can work, such as a password hash, and values that look
 like an unfilled template, such as ``${PASSWORD}``, so that the user learns the likely cause.
@@ -14,13 +14,14 @@ these *former* credentials in COUCHDB_FORMER_USER and COUCHDB_FORMER_PASSWORD
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
 from msgspec import Struct
 
 from couchdiscover.errors import InvalidConfig
+from couchdiscover.kube import ini_values
 from couchdiscover.kube.environment import ContainerEnvironment, Value
 from couchdiscover.net.address import FORMER_PASSWORD, FORMER_USER, Credentials
 
@@ -35,10 +36,6 @@ _FIX = "Set COUCHDB_USER and COUCHDB_PASSWORD for couchdiscover itself."
 
 _HASH = re.compile(r"-(hashed|pbkdf2)[-:]")
 """Matches the start of a password hash (CouchDB's source, src/couch/src/couch_passwords.erl)."""
-
-_END_IN_INI = re.compile(r"[\n\r]|[ \t];")
-"""Matches where CouchDB ends a value in an ini file: at a line break or a comment. CouchDB also
-trims the value (CouchDB's source, src/config/src/config.erl)."""
 
 _NOT_UTF8 = re.compile("[\ud800-\udfff]")
 """Matches the surrogates that Python substitutes for invalid UTF-8 in environment variables."""
@@ -133,7 +130,8 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
     Raises InvalidConfig if no login can work with these values.
     """
     for pair in _PAIRS:
-        user, password = (_stored_value(get(name)) for name in pair)
+        given = [get(name) for name in pair]
+        user, password = map(_stored_value, given)
         if user is None or password is None:
             continue
         _validate(user, password)
@@ -148,9 +146,17 @@ def _find_administrator(get: Callable[[str], Value | None]) -> Administrator | N
             elif value.text.startswith("\N{BOM}"):
                 # We do not strip it: CouchDB can have read its password from the same Secret.
                 source = f"{password.source} (likely cause: {variable} has a byte order mark)"
-        credentials = Credentials(user.text, password.text, source, former)
+        credentials = Credentials(user.text, password.text, source, former, _shortened(given))
         return Administrator(credentials, placeholder_source)
     return None
+
+
+def _shortened(values: Iterable[Value | None]) -> str:
+    """Describes the first value of which CouchDB reads only a part, or returns ""."""
+    for value in filter(None, values):
+        if ini_values.is_shortened(value.text):
+            return f"{value.source} has {ini_values.find_alteration(value.text)}"
+    return ""
 
 
 def _find_former(
@@ -186,5 +192,5 @@ def _stored_value(value: Value | None) -> Value | None:
     """Returns the part of a value that CouchDB would read from its ini file, or None if empty."""
     if value is None:
         return None
-    text = _END_IN_INI.split(value.text)[0].strip()
+    text = ini_values.stored(value.text)
     return Value(text, value.source) if text else None

@@ -246,6 +246,11 @@ class Data(Named):
 
     data: dict[str, str] = {}
 
+    def decoded(self) -> dict[str, str]:
+        """Decodes a Secret's values. Invalid UTF-8 becomes surrogates, as in our environment."""
+        values = parse(self.data, dict[str, bytes])
+        return {key: value.decode(errors="surrogateescape") for key, value in values.items()}
+
 
 class ServiceSpec(Object):
     """The specification of a Service."""

@@ -62,6 +62,8 @@ class Credentials(Confidential, Struct, frozen=True):
     former: "Credentials | None" = None
     """The previous credentials, which nodes still use if they have not restarted since a
     rotation."""
+    shortened: str = ""
+    """Why CouchDB has stored only a part of the user name or the password that was set, or ""."""
 
     @property
     def candidates(self) -> "list[Credentials]":

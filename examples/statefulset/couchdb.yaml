@@ -314,8 +314,8 @@ spec:
             failureThreshold: 6
           securityContext:
             allowPrivilegeEscalation: false
-            # readOnlyRootFilesystem is not possible, because the official image writes below
-            # /opt/couchdb when it starts.
+            # No readOnlyRootFilesystem, because the official image writes NODENAME and the Erlang
+            # cookie below /opt/couchdb when it starts.
             capabilities:
               drop: [ALL]
           resources: # for a small cluster; adjust them

@@ -12,6 +12,8 @@ from contextlib import contextmanager
 import pytest
 import yaml
 
+from couchdiscover.kube.objects import parse
+from couchdiscover.kube.statefulset import StatefulSet
 from couchdiscover_sandbox.image import parse_ini
 from couchdiscover_sandbox.rehearsal import rehearse
 from tests.support.manifests.deployments import values_file
@@ -49,7 +51,7 @@ EVERYTHING = [
     "service.type=LoadBalancer,service.annotations.a=b,metrics.clients[0].podSelector.matchLabels.a=b",
     "ingress.enabled=true,ingress.hosts[0].host=db.example.org,ingress.tls[0].secretName=tls",
     "couchdbVersion=3.5.2,extraPorts[0].name=api,extraPorts[0].containerPort=8080",
-    "storage.subPath=a,podSecurityContext.fsGroup=7,containerSecurityContext.runAsUser=7",
+    "storage.subPath=a,podSecurityContext.fsGroup=7,containerSecurityContext.readOnlyRootFilesystem=true",
     "extraVolumes[0].name=a,extraVolumes[0].secret.secretName=a",
     "extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/a",
     "couchdiscover.cronJob.enabled=true,couchdiscover.env[0].name=A,couchdiscover.env[0].value=b",
@@ -407,8 +409,42 @@ def test_the_examples_for_gitops():
         assert "kind: CronJob" in helm("template", "db", str(CLUSTER_CHART), *options).stdout
 
 
+@pytest.mark.parametrize(
+    ("values", "refusal"),
+    [
+        ("containerSecurityContext.readOnlyRootFilesystem=true", ""),
+        ("podSecurityContext.runAsGroup=7", ""),  # fsGroup is one of the user's groups
+        ("podSecurityContext.runAsUser=7", "Invalid runAsUser"),
+        ("podSecurityContext.runAsUser=null", "Invalid runAsUser"),
+        ("containerSecurityContext.runAsUser=0", "Invalid runAsUser"),
+        ("podSecurityContext.runAsGroup=7,podSecurityContext.fsGroup=7", "Invalid runAsGroup"),
+    ],
+)
+def test_the_chart_and_the_rehearsal_agree_on_whether_couchdb_starts(values, refusal):
+    ended = helm("template", "db", str(CLUSTER_CHART), f"--set={values}")
+    assert (ended.returncode, refusal in ended.stdout) == (bool(refusal), True)
+    # The chart cannot judge another image, so we let it render the same pod, and change the image.
+    statefulset = render(CLUSTER_CHART, values, "image=mine")["StatefulSet/db-couchdb"]
+    container(statefulset["spec"]["template"], "couchdb")["image"] = "couchdb:3.5.4"
+    parsed = parse(statefulset, StatefulSet)
+    obstacle = parsed.obstacle(parsed.container("couchdb"), {"COUCHDB_ERLANG_COOKIE": "a"}.get)
+    assert bool(obstacle) is bool(refusal), obstacle
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        "containerSecurityContext.privileged=true",
+        "containerSecurityContext.readOnlyRootFilesystem=true,config.log.writer=file",
+    ],
+)
+def test_other_values_with_which_no_pod_starts(values):
+    ended = helm("template", "db", str(CLUSTER_CHART), f"--set={values}")
+    assert (ended.returncode, "Remove this value" in ended.stdout) == (1, True)
+
+
 def test_a_security_context_keeps_the_other_defaults():
-    values = "podSecurityContext.runAsUser=null,podSecurityContext.runAsNonRoot=false"
+    values = "podSecurityContext.runAsUser=null,podSecurityContext.runAsNonRoot=false,image=mine"
     context = template(values)["spec"]["securityContext"]
     assert "runAsUser" not in context
     assert (context["runAsNonRoot"], context["fsGroup"]) == (False, 5984)

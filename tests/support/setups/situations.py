@@ -11,6 +11,7 @@ For example, ``a_member_that_is_cut_off`` disconnects couchdb-1, yields, and rec
 nothing follows the ``yield``, the final ``run`` is the whole fix.
 """
 
+from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from unittest.mock import patch
@@ -314,6 +315,21 @@ def a_rollback_of_one_pod(make):
     sandbox.upgrade("couchdb-1", "3.3.3")
     yield sandbox
     sandbox.upgrade("couchdb-1", NEWEST)
+
+
+@situation("credentials_shortened", (0, 0, 3, 0))
+def a_password_with_a_comment(make):
+    sandbox = make_cluster(make)
+    password = sandbox.deployment.password
+    set_password(sandbox, f"{password} ;in may")
+    yield sandbox
+    set_password(sandbox, password)
+
+
+def set_password(sandbox, password):
+    (secret,) = sandbox.api.find("Secret", "default")
+    data = secret["data"] | {"COUCHDB_PASSWORD": b64encode(password.encode()).decode()}
+    sandbox.api.put(secret | {"data": data})
 
 
 @situation("credentials_refused", (5, 0, 5, 5), pod_name="couchdb-0")
