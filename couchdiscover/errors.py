@@ -16,8 +16,11 @@ class CouchdiscoverError(Exception):
     exit_code: ClassVar[int] = 1
     result: ClassVar[str] = "internal_error"
 
-    def __init__(self, text: str, reason: str | None = None) -> None:
+    def __init__(self, text: str, reason: str | None = None, *, page: str = "") -> None:
         super().__init__(text)
+        self.page = page
+        """The section of the manual for an error without a ``reason``, such as
+        "how-to/volumes.md#a-disk-is-full". If empty, that of the exit code applies."""
         self.reason = reason
         """The key of the problem that caused the error (``diagnose/problems.py``), if there is
         one."""
@@ -67,6 +70,7 @@ class Interrupted(BaseException):
 
     result: ClassVar[str] = "interrupted"
     reason: ClassVar[None] = None
+    page: ClassVar[str] = ""
 
     def __init__(self, number: int, name: str) -> None:
         super().__init__(f"Interrupted by {name}. Run the command again to continue.")

@@ -123,7 +123,8 @@ def demo(
             find_obstacle=_why_pods_cannot_start,
         )
     except SandboxError as error:
-        raise InvalidConfig(str(error)) from None
+        page = "how-to/troubleshooting.md#a-manifest-is-refused" if files else ""
+        raise InvalidConfig(str(error), page=page) from None
 
 
 def _echo(text: str) -> None:

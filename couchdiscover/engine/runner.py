@@ -38,7 +38,7 @@ from couchdiscover.engine.planner import Applier, OwnStep, Planner
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step, StepResult
 from couchdiscover.engine.verdicts import Apply, Verdict, Wait
-from couchdiscover.engine.waiting import Waiting, failed_to
+from couchdiscover.engine.waiting import STEP_PAGE, Waiting, failed_to
 from couchdiscover.errors import Incomplete
 from couchdiscover.output.log import LOGGER
 
@@ -49,6 +49,9 @@ time would repeat steps that have worked, and a longer one would delay those tha
 TRIES = 3
 """After this many attempts, a step is skipped if the planner can do without it. Otherwise, a step
 without effect ends the command, while a failing step is retried until the deadline."""
+
+NO_EFFECT = "Stop any other program that changes the node, and run the command again."
+NO_EFFECT_PAGE = "how-to/troubleshooting.md#a-step-has-no-effect"
 
 STEP_LINES = 10
 """How many steps of one kind are logged, so that a long series does not flood the log."""
@@ -132,7 +135,7 @@ class StepRunner(Struct, Generic[OwnStep]):
             self._session.settings = settings
             self._session.warn([failed_to(step, reason)])
         elif not failure:
-            raise Incomplete(f"{failed_to(step, reason)} Read the log of CouchDB.")
+            raise Incomplete(f"{failed_to(step, reason)} {NO_EFFECT}", page=NO_EFFECT_PAGE)
 
     def apply(self, verdict: Apply[OwnStep]) -> None:
         """Applies a verdict's steps. Raises Incomplete if one fails and a retry cannot help."""
@@ -219,7 +222,7 @@ class StepRunner(Struct, Generic[OwnStep]):
             self._session.restarts.note(step.pod)  # so that the log expects the node's outage
         self._waiting.note_outcome(outcome)  # so that a timeout message can cite a failure
         if outcome.result is StepResult.FAILED_FOR_GOOD:
-            raise Incomplete(failed_to(step, failure))
+            raise Incomplete(failed_to(step, failure), page=STEP_PAGE)
         if not failure:
             # The step adds what later plans of this run must know about it.
             self._session.memory = step.remember(self._session.memory)

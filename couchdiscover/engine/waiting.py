@@ -98,6 +98,8 @@ leave too little room for the last failure."""
 
 NOT_CONFIRMED = "No time is left for a second check that could confirm the result."
 
+STEP_PAGE = "how-to/troubleshooting.md#a-step-fails"
+
 
 class Waiting:
     """Carries out the waits of one loop, and remembers enough about them to explain a timeout.
@@ -217,18 +219,19 @@ class Waiting:
         """Builds the timeout error: the wait, the last failure, the databases left, and the advice.
 
         A message may have ``LONGEST`` characters. If that is too short for both a failure and the
-        usual advice, the advice is dropped. The databases never displace the advice.
+        usual advice, the advice is dropped, unless a step has failed. The databases never displace
+        the advice.
         """
         _warn_of_statefulset_flaws(self._session)
         # ``describe`` yields "Timed out waiting for couchdb-2 to answer" if the wait lists pods, or
         # else "Timed out: REASON". It places the failure within the first ``room`` characters.
         openings = "Timed out waiting for", "Timed out:"
-        advice = wait.advice
+        advice, page = wait.advice, STEP_PAGE if self._failed_outcome and wait.failure else ""
         # After repeated rejections, running the command again will not help. This advice must
         # survive, so we shorten the description instead.
         if wait.failure and self._rejections[wait.failure] > 1 and TRY_AGAIN in advice:
             advice = advice.replace(TRY_AGAIN, CORRECT_FIRST)
-        elif wait.failure and len(f"{wait.describe(*openings)}. {advice}") > LONGEST:
+        elif wait.failure and not page and len(f"{wait.describe(*openings)}. {advice}") > LONGEST:
             advice = ""
         databases = self._describe_databases_left(wait)
         ending = f".{databases} {advice}".rstrip()
@@ -239,7 +242,7 @@ class Waiting:
                 ending = f". {advice}".rstrip()
             return TimedOut(text + ending)
         room = LONGEST - len(ending)
-        return TimedOut(clip(wait.describe(*openings, room), room) + ending)
+        return TimedOut(clip(wait.describe(*openings, room), room) + ending, page=page)
 
     def _describe_databases_left(self, wait: Wait) -> str:
         """Returns for example " Databases left: photos, orders, users and 7 more.", or ""."""

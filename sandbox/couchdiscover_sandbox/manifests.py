@@ -8,9 +8,11 @@ quotes their contents, because any line may contain a password.
 
 import base64
 import math
+import re
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +26,15 @@ STANDARD_INPUT = "-"
 DATA = ("Secret", "ConfigMap")
 _SET_BY_CLUSTER = ("creationTimestamp", "generation", "managedFields", "resourceVersion", "uid")
 """Metadata that the cluster has set, as in the output of ``kubectl get``."""
+
+_TYPES = {
+    "str": "text",
+    "int": "a whole number",
+    "float": "a decimal number",
+    "bool": "true or false",
+    "array": "a list",
+    "object": "a mapping",
+}
 
 MAX_BYTES, MAX_VALUES, MAX_DEPTH = 16 * 2**20, 200_000, 100
 """The limits for one file, which keep a mistaken or generated file from filling the memory."""
@@ -129,6 +140,11 @@ def add(manifests: Manifests, content: bytes | str, title: str, namespace: str) 
         documents = [_without_nulls(document) for document in yaml.load_all(content, _Loader)]
     except RecursionError:  # aliases can add levels
         raise too_large from None
+    except yaml.reader.ReaderError:
+        raise ManifestError(
+            f"Cannot read {title}: it has another encoding than UTF-8, or a control character. "
+            "Save it as UTF-8."
+        ) from None
     except (yaml.YAMLError, ValueError, KeyError) as error:
         mark = getattr(error, "problem_mark", None)  # the error's own text would quote the file
         line = f", line {mark.line + 1}" if mark is not None else ""
@@ -156,7 +172,14 @@ def _add(manifests: Manifests, document: Any, title: str, namespace: str) -> Non
             for number, item in enumerate(items, 1):
                 _add(manifests, item, f"{title}, item {number}", namespace)
             return
-        case {"apiVersion": str(), "kind": str(kind)} if kind not in SPECS and kind not in DATA:
+        case {"apiVersion": str(api), "kind": str(kind)} if kind not in SPECS and kind not in DATA:
+            # Skipping a misspelled kind would make us report its object as missing.
+            known = {name.lower(): name for name in (*SPECS, *DATA)}
+            similar = get_close_matches(kind.lower(), known, cutoff=0.8)
+            if similar and "." not in api:  # the group of a custom resource has a dot
+                raise ManifestError(
+                    f"Unknown kind {kind!r} in {title}. Write {known[similar[0]]} instead."
+                )
             manifests.skipped_kinds.append(kind)
             return
         case {"apiVersion": str(), "kind": str(kind), "metadata": {"name": str(name)}}:
@@ -179,10 +202,23 @@ def _add(manifests: Manifests, document: Any, title: str, namespace: str) -> Non
                 _check_selector(spec)
     except (msgspec.ValidationError, ValueError) as error:
         raise ManifestError(
-            f"Invalid {kind} {name} in {title}: {error}. Correct the manifest, and replace any "
-            "placeholders."
+            f"Invalid {kind} {name} in {title}: {_in_words(error)}. Correct the manifest, and "
+            "replace any placeholders."
         ) from None
     manifests.objects[kind, obj_namespace, name] = obj
+
+
+def _in_words(error: Exception) -> str:
+    """Rewords msgspec's "Expected `int`, got `str` - at `$.replicas`" in the terms of YAML."""
+    found = re.fullmatch(r"Expected `(\w+).*?`, got `(\w+)`(?: - at `\$\.?(.*)`)?", str(error))
+    if found is None:
+        return (
+            str(error)
+            .replace(" - at `$.", " in `")
+            .replace("Object missing required", "it lacks the")
+        )
+    wanted, given = (_TYPES.get(name, name) for name in found.group(1, 2))
+    return f"{(found[3] or '').removesuffix('[...]') or 'a value'} must be {wanted}, not {given}"
 
 
 def _data(obj: Object) -> dict[str, str]:
@@ -196,7 +232,10 @@ def _data(obj: Object) -> dict[str, str]:
     for key, value in data.items() if obj["kind"] == "Secret" else ():
         if {*"[{<$:"}.isdisjoint(value):
             data[key] = value.replace("\r", "").replace("\n", "")  # Kubernetes skips only these
-            base64.b64decode(data[key], validate=True)
+            try:
+                base64.b64decode(data[key], validate=True)
+            except ValueError:
+                raise ValueError(f"data.{key} is not base64, so it belongs in stringData") from None
         else:
             texts.setdefault(key, value)
     return data | {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()}

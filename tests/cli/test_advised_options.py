@@ -56,7 +56,7 @@ COMMANDS_BY_PLACE = {
     "commands/run/readiness.py": "run plan",
     "commands/scale/": "scale",
     "commands/volume/": CHANGING,
-    "commands/volume/nodes.py:check_plan": "volume_replace volume_attach",
+    "commands/volume/nodes.py:_Doubt": "volume_replace volume_attach",
     "commands/volume/plan.py:_replaced_templates": "volume_replace volume_restore",
     "diagnose/finders.py:how_to_complete": "run",  # a part of `couchdiscover run --all-copies`
 }

@@ -15,7 +15,8 @@ from tests.support.cluster import counting
 from tests.support.waiting import wait_until
 
 FIRST, SECOND, THIRD = PODS = [f"db-couchdb-{ordinal}" for ordinal in range(3)]
-PAGE, OPEN_SURVIVOR = "docs/how-to/troubleshooting.md", "couchdiscover run --start-alone"
+PAGE = "docs/how-to/troubleshooting.md"
+OPEN_SURVIVOR = "couchdiscover run --start-alone"
 
 NO_API = {
     "apiVersion": "networking.k8s.io/v1",

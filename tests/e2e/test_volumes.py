@@ -35,7 +35,8 @@ REMOVE = "couchdiscover volume replace db-couchdb-3"
 WRITE_TEST = "couchdiscover check --statefulset db-couchdb --write-test"
 ENLARGE = "kubectl patch"
 START = "kubectl scale"
-RECREATE = "kubectl get storageclass"
+RECREATE = "pvc="
+TELL_HELM = "helm upgrade"
 FIND_MACHINE = "POD="
 DRAIN = "couchdiscover check --statefulset db-couchdb --wait"
 DRAIN_TWO = 'kubectl get node "$NODE" &&'
@@ -272,7 +273,7 @@ def test_the_chart_is_installed_in_a_strict_namespace(namespace, cluster, reader
 
 
 @pytest.mark.skipif(not HAS_SMALL_DISK, reason="needs the cluster from packages")
-@pytest.mark.runs(PAGE, WRITE_TEST, ENLARGE, RECREATE, REPLACE, DESTROY)
+@pytest.mark.runs(PAGE, WRITE_TEST, ENLARGE, RECREATE, TELL_HELM, REPLACE, DESTROY)
 def test_a_full_volume_is_replaced_by_a_larger_one_of_another_class(
     namespace, cluster, reader, second_class
 ):
@@ -290,8 +291,8 @@ def test_a_full_volume_is_replaced_by_a_larger_one_of_another_class(
     reader.replacements = {"--patch": "--dry-run=client --output=yaml --patch"}
     assert "storage: 12Gi" in reader.follow(PAGE, ENLARGE, SIZE="12Gi")
     uids, variables = namespace.uids(*PODS), {"CLASS": second_class, "SIZE": "12Gi", "PODS": "3"}
-    reader.fail(PAGE, RECREATE, **variables)
-    reader.follow(PAGE, RECREATE, **variables, COUCHDB_IMAGE=cluster.couchdb_image)
+    reader.replacements = {}
+    reader.follow(PAGE, RECREATE, TELL_HELM, **variables, COUCHDB_IMAGE=cluster.couchdb_image)
     assert namespace.uids(*PODS) == uids
 
     output = reader.follow(PAGE, REPLACE, POD=SECOND)

@@ -128,7 +128,7 @@ def edits_of_helms_objects(page):
     return [
         edit
         for previous, edit in pairwise([first, *edits])
-        if '{"spec": {"updateStrategy"' not in edit
+        if '{"spec": {"updateStrategy"' not in edit and "--dry-run=client" not in edit
         if not ("--replicas=" in edit and "--replicas=0" in previous + edit)
     ]
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from typing import Never
+from typing import NamedTuple, Never
 
 from msgspec.structs import replace
 
@@ -16,7 +16,12 @@ from couchdiscover.commands.volume.inventory import TURN, Inventory
 from couchdiscover.commands.volume.plan import Plan, others_relied_on
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.diagnose.problems import RECORDS_NEWER
-from couchdiscover.diagnose.redundancy import is_settled, judge_loss_of
+from couchdiscover.diagnose.redundancy import (
+    NEVER_YES,
+    is_settled,
+    judge_loss_of,
+    pods_worth_waiting_for,
+)
 from couchdiscover.engine.loop import inspect
 from couchdiscover.engine.planner import Planner
 from couchdiscover.engine.session import Session
@@ -25,8 +30,11 @@ from couchdiscover.errors import CouchdiscoverError, InvalidConfig, NotReadyYet,
 from couchdiscover.kube.client import Forbidden
 from couchdiscover.kube.objects import Pvc
 from couchdiscover.kube.storage import Storage
+from couchdiscover.output.listing import join_names
 from couchdiscover.output.log import LOGGER
 from couchdiscover.output.progress import Progress, Work
+
+REPLACE_PAGE = "how-to/volumes.md#the-check-never-says-yes"
 
 REFILL_PAUSE = 2.0
 """Seconds between two looks at a pod that is being refilled, which can take hours."""
@@ -53,8 +61,8 @@ def check_plan(session: Session, inventory: Inventory, plan: Plan) -> None:
     if plan.needs_others and (doubt := _doubt_about_loss(session, inventory, plan.needs_others)):
         if not session.settings.accept_data_loss:
             session.history.needs_whole_message = True
-            raise Unsafe(f"{doubt} Nothing was changed. To go on anyway, add --accept-data-loss.")
-        session.warn([doubt])
+            raise Unsafe(f"{doubt.cause} Nothing was changed. {doubt.advice}", page=REPLACE_PAGE)
+        session.warn([doubt.cause])
 
 
 def _observe(session: Session, *, all_copies: bool) -> tuple[Observation | None, str]:
@@ -84,24 +92,43 @@ def _is_refilled(observation: Observation | None, pod: str) -> bool:
     return is_settled(node) and not lacking
 
 
-def _doubt_about_loss(session: Session, inventory: Inventory, pods: Sequence[str]) -> str:
-    """Returns "" if the other nodes have all ranges of these pods, or else why not."""
+class _Doubt(NamedTuple):
+    """Why the other nodes could lack data of some pods, and what to do about it."""
+
+    cause: str
+    advice: str = "To go on anyway, add --accept-data-loss."
+
+
+def _doubt_about_loss(session: Session, inventory: Inventory, pods: Sequence[str]) -> _Doubt | None:
+    """Returns None if the other nodes have all ranges of these pods.
+
+    We advise accepting a loss only if neither waiting nor a rescue could avoid it.
+    """
     for pvc in others_relied_on(inventory, pods):
         if pvc.is_being_deleted:
-            return f"PVC {pvc.metadata.name} is being deleted, so its data could be gone soon."
+            cause = f"PVC {pvc.metadata.name} is being deleted, so its data could be gone soon."
+            return _Doubt(cause, "Follow docs/how-to/volumes.md#rescue-deleted-pvcs first.")
     observation, failure = _observe(session, all_copies=True)
     if observation is None:
-        return f"Cannot tell whether the other nodes have all ranges. {failure}"
+        cause = f"Cannot tell whether the other nodes have all ranges. {failure}"
+        return _Doubt(cause, "Correct that, and run the command again.")
     if absent := [pod for pod in pods if pod not in observation.topology.pod_names]:
-        return (
+        cause = (
             f"Cannot tell whether the other nodes have all data of {absent[0]}: it is not running."
         )
+        return _Doubt(cause)
     reports = judge_loss_of(observation, pods)
     if doubts := [report for report in reports if report.ranges_elsewhere != "yes"]:
-        return min(doubts, key=lambda report: report.ranges_elsewhere != "no").message
+        cause = min(doubts, key=lambda report: report.ranges_elsewhere != "no").message
+        if awaited := pods_worth_waiting_for(observation, pods):
+            advice = f"Run the command again once these pods have caught up: {join_names(awaited)}."
+            return _Doubt(cause.removesuffix(f" {NEVER_YES}"), advice)
+        if observation.topology.rollout:
+            return _Doubt(cause, "Run the command again after the rollout.")
+        return _Doubt(cause)
     for report in reports:
         LOGGER.info(report.message)
-    return ""
+    return None
 
 
 def find_drained(session: Session, pvcs: Sequence[Pvc]) -> set[str]:
@@ -159,8 +186,8 @@ def _is_unchanged(reader: NodeReader, member: str, recorded: str) -> bool:
 class Refill(RunPlanner):
     """Plans like ``run``, and shows what ``couchdiscover run`` in the restarted pods is doing.
 
-    kubectl forwards no port to a pod whose initContainers are running, so we cannot measure the
-    refill ourselves. But the run in the pod does, and gives up if it gets no further. Therefore we
+    We may be unable to reach a pod whose initContainers are running, and so to measure the refill
+    ourselves. But the run in the pod does, and gives up if it gets no further. Therefore we
     wait for as long as that run lasts. If Kubernetes has to start it again, our timeout applies.
     """
 

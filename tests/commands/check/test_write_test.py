@@ -65,6 +65,21 @@ def test_a_full_volume_fails_the_write_test_but_not_a_plain_check(sandbox):
     assert "The disks of these pods are full: couchdb-1 (enospc)." in ended.last_line
 
 
+@pytest.mark.parametrize(("free", "code"), [(48_000, 3), (400_000, 3), (2_000_000, 0)])
+def test_room_for_a_small_document_is_not_enough(sandbox, free, code):
+    written = []
+
+    def fill(pod, request):
+        if pod == "couchdb-1" and request.method == "PUT" and NODE_LOCAL_DB in request.path:
+            written.append(len(request.body))
+            return Response(500, {"error": "enospc", "reason": ""}) if sum(written) > free else None
+        return None
+
+    intercept(sandbox, fill)
+    ended = run(sandbox, "check", "--write-test").expect(code)
+    assert ended.json["docs_url"].endswith("#a-disk-is-full") is bool(code)
+
+
 def test_a_node_that_does_not_see_the_write(make_sandbox):
     sandbox = form_cluster(make_sandbox(2))
     missing = Response(404, {"error": "not_found", "reason": "missing"})

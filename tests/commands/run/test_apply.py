@@ -55,7 +55,12 @@ def test_what_an_error_means(status, reason, failed, final):
     outcome = Applied(steps.EnableCluster(POD), {SET_UP: error(status, "error", reason)}).outcome
     assert bool(outcome.failure) == failed
     assert (outcome.result is StepResult.FAILED_FOR_GOOD) == final
-    assert outcome.failure.endswith("(the node's volume is full)" if final else reason) == failed
+    assert (
+        outcome.failure.endswith(
+            "is full. Enlarge it, and run the command again" if final else reason
+        )
+        == failed
+    )
 
 
 @pytest.mark.parametrize(

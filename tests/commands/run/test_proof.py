@@ -213,6 +213,15 @@ def test_with_ordered_pods_only_those_that_exist_are_awaited(make_sandbox, do_pe
     assert ("is open without couchdb-1, couchdb-2" in ended.err) is not do_peers_exist
 
 
+def test_the_log_of_a_plain_restart_speaks_of_no_refill(make_sandbox):
+    sandbox = behind(make_sandbox)
+    sandbox.pause_replication(POD)
+    start_like_the_chart(sandbox, POD)
+    log = run(sandbox, "--timeout=30s", pod=POD).expect(4).err
+    assert "Started replicating" in log
+    assert "refill" not in log.lower()
+
+
 def test_an_open_node_stays_open_when_it_loses_its_peers(make_sandbox):
     sandbox = behind(make_sandbox)
     stop_pods(sandbox, SECOND)

@@ -7,6 +7,7 @@ import pytest
 from tests.support.running.runs import run
 from tests.support.setups.nodes import create_database_on, has_equal_copies, intercept, put
 from tests.support.setups.situations import finish_alone, make_cluster
+from tests.support.setups.starts import start_like_the_chart
 from tests.support.setups.storage import PV, PVC, Storage
 from tests.support.setups.volumes import ONLY_THE_TURN, PODS, ids_in, undo, volume, with_storage
 
@@ -41,6 +42,23 @@ def test_a_pod_is_refilled_and_its_old_volume_is_kept(make_sandbox, is_dead):
     assert not storage.destroyed
     assert has_equal_copies(storage.sandbox, "orders")
     assert ids_in(storage, pod=POD) == documents
+
+
+@pytest.mark.parametrize("is_down", [True, False], ids=["down", "closed"])
+def test_no_loss_is_advised_while_another_pod_restarts(make_sandbox, is_down):
+    storage = with_storage(make_sandbox)
+    if is_down:
+        storage.sandbox.stop(PODS[2])
+    else:
+        start_like_the_chart(storage.sandbox, PODS[2])
+
+    refused = volume(storage, "replace", POD).expect(6, f"have caught up: {PODS[2]}.")
+    assert "accept-data-loss" not in refused.last_line
+    assert storage.writes == []
+
+    start_like_the_chart(storage.sandbox, PODS[2])
+    run(storage.sandbox, pod=PODS[2]).expect(0)
+    volume(storage, "replace", POD).expect(0)
 
 
 def test_an_only_copy_needs_consent_and_attach_brings_it_back(make_sandbox):

@@ -30,9 +30,10 @@ DISK_MONITOR_ERROR = "insufficient_storage"
 """The error with which CouchDB's disk monitor, if enabled, rejects writes of documents once a
 volume is fuller than a threshold. Internal replication is exempt (src/couch/src/couch_db.erl)."""
 
+FULL_DISK_PAGE = "how-to/volumes.md#a-disk-is-full"
 DISKS_FULL = (
     "The disks of these pods are full: {}. CouchDB cannot write there, so their shard copies fall "
-    "behind. Make room as in docs/how-to/volumes.md#a-disk-is-full."
+    f"behind. Make room as in docs/{FULL_DISK_PAGE}."
 )
 
 Probes = Mapping[str, ShardFile | None]
@@ -99,7 +100,7 @@ def naming_full_disks(
         if not (text := describe()):
             raise
         session.history.problems = ()
-        raise type(error)(text) from None
+        raise type(error)(text, page=FULL_DISK_PAGE) from None
     if session.history.warnings and (text := describe()):
         session.warn([text])
 
