@@ -10,7 +10,7 @@ competing runs sees the other and backs off. Runs that see the same cluster choo
 coordinator, and so compete for the same lock.
 
 The same lock, on a new node itself, keeps a late run from closing that node again after another
-run has opened it (``repair/apply/maintenance.py``).
+run has opened it (``actions/maintenance.py``).
 
 The lease that protects shard moves cannot be used instead, because it is held for hours, and a
 starting pod must not wait that long.

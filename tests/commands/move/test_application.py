@@ -1,7 +1,7 @@
 """After each command that changes shard copies, everything that an application uses still works.
 
 Several parts of CouchDB remember which copies they have worked with, so they could break even
-though every document has arrived. commands/run/repair/apply/listeners.py describes those parts.
+though every document has arrived. actions/listeners.py describes those parts.
 """
 
 import pytest

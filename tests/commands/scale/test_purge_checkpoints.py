@@ -9,8 +9,8 @@ from collections import Counter
 
 import pytest
 
+from couchdiscover.actions import purge_checkpoints
 from couchdiscover.commands.run import apply
-from couchdiscover.commands.run.repair.apply import purge_checkpoints
 from couchdiscover_sandbox.http import Response, Wire
 from tests.support.checks.guard import Guard
 from tests.support.pages.blocks import block_of

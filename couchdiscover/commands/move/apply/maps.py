@@ -13,13 +13,13 @@ map. A node that uses the last map therefore uses all of them.
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
-from couchdiscover.commands.move.apply.context import MoveContext
-from couchdiscover.commands.move.journal import map_digest
-from couchdiscover.commands.move.observe import find_revived
-from couchdiscover.commands.run.repair.apply.listeners import (
+from couchdiscover.actions.listeners import (
     record_pending_restart,
     restart_peruser,
 )
+from couchdiscover.commands.move.apply.context import MoveContext
+from couchdiscover.commands.move.journal import map_digest
+from couchdiscover.commands.move.observe import find_revived
 from couchdiscover.couch.answers import (
     CouchFailure,
     Document,

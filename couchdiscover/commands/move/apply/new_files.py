@@ -18,11 +18,11 @@ that (``ClearFillLeftovers``).
 
 from collections.abc import Collection, Iterable
 
+from couchdiscover.actions.room import noticing_full_volume
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.apply.maps import wait_for_maps
 from couchdiscover.commands.move.observe import read_maps
 from couchdiscover.commands.move.plan import is_deleted
-from couchdiscover.commands.run.repair.apply.room import noticing_full_volume
 from couchdiscover.couch.answers import CouchFailure, Document, edited_map_document
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.records import TEMPORARY_KEY

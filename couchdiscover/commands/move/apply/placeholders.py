@@ -15,16 +15,16 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import cycle
 
+from couchdiscover.actions.batch_count import (
+    raise_batch_count,
+    restore_batch_count,
+)
 from couchdiscover.cluster.copy_states import Readings, Seqs
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.apply.maps import edit_maps
 from couchdiscover.commands.move.apply.redirects import redirect_placeholders
 from couchdiscover.commands.move.internals import fill_placeholder, with_new_copies
 from couchdiscover.commands.move.phases import without_old_copies
-from couchdiscover.commands.run.repair.apply.batch_count import (
-    raise_batch_count,
-    restore_batch_count,
-)
 from couchdiscover.couch.answers import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NewCopy, Transfer

@@ -9,16 +9,16 @@ nolb``, which fails only ``/_up``, and wait as long as the readiness probe needs
 skipped if it would not take the pod out of the Service, or would make Kubernetes restart the pod.
 
 We record a drain as the mode's *owner*, so that the next run may end the mode if this one is killed
-before the restart (``commands/run/repair/apply/maintenance.py``).
+before the restart (``actions/maintenance.py``).
 """
 
 from contextlib import ExitStack, suppress
 
+from couchdiscover.actions.maintenance import begin_maintenance, end_maintenance
 from couchdiscover.cluster.nodes import MaintenanceOwner
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.apply.finish import copy_before_restart
 from couchdiscover.commands.move.phases import seconds_to_leave
-from couchdiscover.commands.run.repair.apply.maintenance import begin_maintenance, end_maintenance
 from couchdiscover.couch.answers import CouchFailure, NoAnswer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
