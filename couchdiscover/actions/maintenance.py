@@ -28,7 +28,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from couchdiscover.cluster.nodes import MAINTENANCE_OWNER, OPENED_WITHOUT, MaintenanceOwner, Node
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.config import config_of

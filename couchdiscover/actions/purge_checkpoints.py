@@ -20,7 +20,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from couchdiscover.couch.answers import CouchFailure, Document
+from couchdiscover.couch.answers import Document
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader, path_of
 from couchdiscover.couch.shards import DBS, Copy, NodeNames, ShardFile

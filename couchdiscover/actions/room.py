@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Mapping
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.failures import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.couch.writer import NodeWriter

@@ -12,7 +12,7 @@ from array import array
 from collections.abc import MutableSequence, Sequence
 from threading import Lock
 
-from couchdiscover.couch.answers import NoAnswer
+from couchdiscover.couch.failures import NoAnswer
 
 MAX_CATALOG_BYTES, BYTES_BESIDE_NAME = 48 * 2**20, 90
 """The memory that all databases may take here, and what one needs in addition to its name. That is

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import Failure
+from couchdiscover.couch.failures import Failure
 from couchdiscover.engine.verdicts import Wait
 
 EXPECTED_SECONDS = 60.0

@@ -32,7 +32,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.engine.history import Attempts
 from couchdiscover.engine.planner import Applier, OwnStep, Planner
 from couchdiscover.engine.session import Session

@@ -44,7 +44,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from couchdiscover.couch.answers import Failure
+from couchdiscover.couch.failures import Failure
 from couchdiscover.engine.planner import OwnStep, Planner
 from couchdiscover.engine.session import Session
 from couchdiscover.engine.steps import Outcome, Step, StepResult

@@ -8,7 +8,7 @@ which it connects to them. So we take the pods from there, and then check them a
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import host_of
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.wire import Server
 from couchdiscover.kube.discovery import Discovery

@@ -30,7 +30,8 @@ from functools import partial
 from msgspec import Struct, field
 
 from couchdiscover.cluster.nodes import Node, Refusal, Unavailability, UnavailableNode
-from couchdiscover.couch.answers import CouchFailure, ErrorAnswer, Sections
+from couchdiscover.couch.answers import Sections
+from couchdiscover.couch.failures import CouchFailure, ErrorAnswer
 from couchdiscover.couch.passwords import (
     is_hash_of,
     is_hash_of_another,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from couchdiscover.couch.answers import NoAnswer
+from couchdiscover.couch.failures import NoAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.couch.wire import Connection, CouchAccess, Request, Server

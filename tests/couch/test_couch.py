@@ -17,7 +17,7 @@ from urllib3.util import connection as connection_module
 
 from couchdiscover.cluster.nodes import Refusal
 from couchdiscover.couch import wire
-from couchdiscover.couch.answers import ErrorAnswer, NoAnswer
+from couchdiscover.couch.failures import ErrorAnswer, NoAnswer
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile
 from couchdiscover.couch.wire import Connection, Server

@@ -10,7 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.cluster.nodes import Config, Unavailability
-from couchdiscover.couch.answers import BrokenAnswer, NoAnswer, SetupState
+from couchdiscover.couch.answers import SetupState
+from couchdiscover.couch.failures import BrokenAnswer, NoAnswer
 from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover.couch.shards import DBS, ShardFile
 from couchdiscover.kube.topology import Place, Volume

@@ -33,7 +33,7 @@ from msgspec import Struct
 from couchdiscover.cluster.nodes import Unavailability
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.move.goals import CancelDrain, Drain, Goal, chosen_pods
-from couchdiscover.couch.answers import CouchFailure, ErrorAnswer
+from couchdiscover.couch.failures import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.lock import RENEWAL_CHECK_SECONDS, Lock

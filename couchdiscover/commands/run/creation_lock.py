@@ -21,7 +21,7 @@ import random
 import secrets
 from collections.abc import Iterator
 
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.readers import Readers
 from couchdiscover.output.log import LOGGER

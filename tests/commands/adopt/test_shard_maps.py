@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from couchdiscover.commands.adopt.shard_maps import new_ranges
-from couchdiscover.couch.answers import edited_map_document
+from couchdiscover.couch.map_documents import edited_map_document
 from couchdiscover.couch.shards import Copy, FileInfo, ShardMap, count_copies, has_hash
 from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run

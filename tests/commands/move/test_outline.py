@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from couchdiscover.couch.answers import Failure
+from couchdiscover.couch.failures import Failure
 from couchdiscover.engine.restarts import EXPECTED_SECONDS, OwnRestarts
 from couchdiscover.engine.verdicts import Wait
 from tests.support.running.runs import call_after_requests, run

@@ -13,7 +13,7 @@ import pytest
 
 from couchdiscover.commands.move.goals import CancelDrain
 from couchdiscover.commands.move.lease import LEASE_KEY, LEASE_SECONDS, LEASE_SECTION, Lease
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.wire import Connection
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.lock import RENEWAL_CHECK_SECONDS

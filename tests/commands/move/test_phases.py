@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from couchdiscover.commands.move.phases import continue_moves, without_old_copies
-from couchdiscover.couch.answers import edited_map_document, shard_map_of
+from couchdiscover.couch.map_documents import edited_map_document, shard_map_of
 from couchdiscover.couch.shards import PLACEHOLDER_SUFFIX, NewCopy, ShardMap
 from tests.support.stubs.observations import RANGE, cluster, database, name, names, observation
 

@@ -5,7 +5,7 @@ For example, a damaged file can still report its document counts.
 
 import pytest
 
-from couchdiscover.couch.answers import BrokenAnswer, NoAnswer
+from couchdiscover.couch.failures import BrokenAnswer, NoAnswer
 from couchdiscover.couch.shards import Transfer
 from couchdiscover.observe.copies.outages import GRACE_SECONDS
 from couchdiscover.observe.copies.unreadable_files import BROKE_OFF, UnreadableFiles

@@ -11,7 +11,7 @@ from couchdiscover.cluster.copy_states import pushed_seq
 from couchdiscover.commands.move import phases, seeding
 from couchdiscover.commands.move.apply import copies, file_copy, maps, placeholders, seeds
 from couchdiscover.commands.move.apply.context import MoveContext
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.shards import Copy, FileInfo
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.kube import shell

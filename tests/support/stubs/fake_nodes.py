@@ -15,8 +15,9 @@ from msgspec import Struct, convert, field, json, to_builtins
 from couchdiscover.cluster.copy_states import checkpoint_name
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import ActiveTask, CouchFailure, Document, ErrorAnswer
-from couchdiscover.couch.failures import FailureLog
+from couchdiscover.couch.answers import ActiveTask, Document
+from couchdiscover.couch.failure_log import FailureLog
+from couchdiscover.couch.failures import CouchFailure, ErrorAnswer
 from couchdiscover.couch.reader import NodeReader, ReaderPool
 from couchdiscover.couch.shards import DBS, Copy, FileInfo, ShardFile, ShardMap
 from couchdiscover.couch.wire import Connection, CouchAccess, Request, Server

@@ -8,7 +8,7 @@ from urllib.parse import unquote, urlsplit
 import requests
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.failures import FailureLog
+from couchdiscover.couch.failure_log import FailureLog
 from couchdiscover.couch.reader import ReaderPool
 from couchdiscover.couch.wire import CouchAccess
 from couchdiscover.net.address import Credentials

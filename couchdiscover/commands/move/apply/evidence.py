@@ -9,7 +9,7 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from couchdiscover.cluster.observation import Observation
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.records import DrainedPvc, DrainRecord
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.session import Session

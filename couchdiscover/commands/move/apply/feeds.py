@@ -22,7 +22,8 @@ from couchdiscover.cluster.copy_states import checkpoint_name
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.apply.outdated import for_each_page
 from couchdiscover.commands.move.positions import Link, best_of, chained, thin_out, with_rows
-from couchdiscover.couch.answers import Document, SyncEntry, history_entries, ignoring
+from couchdiscover.couch.answers import Document, SyncEntry, history_entries
+from couchdiscover.couch.failures import ignoring
 from couchdiscover.couch.reader import ChangedDocuments, NodeReader, path_of
 from couchdiscover.couch.releases import Behaviour
 from couchdiscover.couch.shards import Copy, FileInfo, ShardFile, Transfer

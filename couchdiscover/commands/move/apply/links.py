@@ -12,7 +12,8 @@ from collections.abc import Iterator
 
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.old_files import position
-from couchdiscover.couch.answers import Document, Revisions, ignoring
+from couchdiscover.couch.answers import Document, Revisions
+from couchdiscover.couch.failures import ignoring
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import ShardFile, Transfer
 

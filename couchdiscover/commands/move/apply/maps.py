@@ -20,13 +20,9 @@ from couchdiscover.actions.listeners import (
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.journal import map_digest
 from couchdiscover.commands.move.observe import find_revived
-from couchdiscover.couch.answers import (
-    CouchFailure,
-    Document,
-    edited_map_document,
-    shard_map_of,
-    with_earlier_nodes,
-)
+from couchdiscover.couch.answers import Document
+from couchdiscover.couch.failures import CouchFailure
+from couchdiscover.couch.map_documents import edited_map_document, shard_map_of, with_earlier_nodes
 from couchdiscover.couch.shards import NodeNames, ShardMap
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.missing_maps import RING_SECONDS

@@ -23,7 +23,9 @@ from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.apply.maps import wait_for_maps
 from couchdiscover.commands.move.observe import read_maps
 from couchdiscover.commands.move.plan import is_deleted
-from couchdiscover.couch.answers import CouchFailure, Document, edited_map_document
+from couchdiscover.couch.answers import Document
+from couchdiscover.couch.failures import CouchFailure
+from couchdiscover.couch.map_documents import edited_map_document
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.records import TEMPORARY_KEY
 from couchdiscover.couch.shards import Copy, ShardFile, Transfer

@@ -15,7 +15,7 @@ from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.apply.files import delete_unmapped, keep_deleted
 from couchdiscover.commands.move.apply.redirects import stop_fills
 from couchdiscover.commands.move.results import warn_of_purges
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.releases import Behaviour
 from couchdiscover.couch.shards import Copy, Transfer
 

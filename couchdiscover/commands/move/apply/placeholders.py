@@ -25,7 +25,7 @@ from couchdiscover.commands.move.apply.maps import edit_maps
 from couchdiscover.commands.move.apply.redirects import redirect_placeholders
 from couchdiscover.commands.move.internals import fill_placeholder, with_new_copies
 from couchdiscover.commands.move.phases import without_old_copies
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, NewCopy, Transfer
 from couchdiscover.couch.writer import NodeWriter

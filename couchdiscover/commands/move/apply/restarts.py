@@ -19,7 +19,7 @@ from couchdiscover.cluster.nodes import MaintenanceOwner
 from couchdiscover.commands.move.apply.context import MoveContext
 from couchdiscover.commands.move.apply.finish import copy_before_restart
 from couchdiscover.commands.move.phases import seconds_to_leave
-from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.couch.failures import CouchFailure, NoAnswer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.engine.verdicts import Wait
 from couchdiscover.observe.readers import Readers

@@ -6,7 +6,7 @@ from itertools import chain
 from msgspec.structs import replace
 
 from couchdiscover.cluster.copy_states import checkpoint_name
-from couchdiscover.couch.answers import CouchFailure
+from couchdiscover.couch.failures import CouchFailure
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import Copy, Transfer
 from couchdiscover.couch.writer import NodeWriter

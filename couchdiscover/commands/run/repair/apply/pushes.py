@@ -13,7 +13,7 @@ abandon each further request almost at once, and CouchDB waits for all of them a
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from couchdiscover.couch.answers import CouchFailure, NoAnswer
+from couchdiscover.couch.failures import CouchFailure, NoAnswer
 from couchdiscover.couch.writer import NodeWriter
 from couchdiscover.observe.readers import Readers
 from couchdiscover.output.log import LOGGER

@@ -1,7 +1,7 @@
 """Changes a node's setting so that it outlasts a restart, if CouchDB can write its ini file."""
 
 from couchdiscover.cluster.nodes import UNSAVED
-from couchdiscover.couch.answers import ErrorAnswer
+from couchdiscover.couch.failures import ErrorAnswer
 from couchdiscover.couch.writer import NodeWriter
 
 
