@@ -15,8 +15,8 @@ from couchdiscover.kube.discovery import Discovery
 from couchdiscover.kube.names import parse_pod_name
 from couchdiscover.kube.topology import Pod, Topology, Volume
 from couchdiscover.net.address import Address
-from couchdiscover.observe.observer import finds_rollback
 from couchdiscover.observe.readers import is_refusal
+from couchdiscover.observe.survey import finds_rollback
 
 FIRST_TRY_SECONDS = 2.0
 """How long the API may take at first. If its packets are dropped, the node stays closed for that
