@@ -25,6 +25,7 @@ from couchdiscover.commands.volume import apply as volume_apply
 from couchdiscover.commands.volume import nodes as volume_nodes
 from couchdiscover.commands.volume import plan as volume_plan
 from couchdiscover.commands.volume.inventory import Inventory
+from couchdiscover.commands.volume.plan import attach as attach_plan
 from couchdiscover.couch import reader
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.diagnose.keys import ProblemKey
@@ -227,7 +228,7 @@ PLANTED = {
         "storage=1: replace 1", returns(volume_apply.PlanApplier, "apply", None), "undo 0"
     ),
     Fault.UNDECIDED: Planted(
-        "storage=1 pace=1: enlarge; replace 1", returns(volume_plan, "bytes_of", 0), "undo 0"
+        "storage=1 pace=1: enlarge; replace 1", returns(attach_plan, "bytes_of", 0), "undo 0"
     ),
 }
 

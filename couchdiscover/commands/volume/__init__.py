@@ -4,7 +4,7 @@ They change objects in Kubernetes, which the other commands leave alone, so they
 of their own: read, plan, ask, and then carry out the steps in order.
 
 * ``inventory.py`` describes what Kubernetes has: the StatefulSet, pods, PVCs and volumes.
-* ``plan.py`` turns that into steps (``steps.py``), or refuses.
+* ``plan/`` turns that into steps (``steps.py``), or refuses.
 * ``apply.py`` carries out the steps, and verifies each.
 * ``nodes.py`` asks CouchDB whether a volume is still needed, and follows a refill.
 * ``command.py`` connects them. Start reading there.

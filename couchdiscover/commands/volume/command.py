@@ -22,10 +22,19 @@ from functools import partial
 import typer
 from msgspec.structs import replace
 
-from couchdiscover.commands.volume import nodes, plan
+from couchdiscover.commands.volume import nodes
 from couchdiscover.commands.volume.apply import PlanApplier
 from couchdiscover.commands.volume.inventory import Inventory
-from couchdiscover.commands.volume.plan import Plan
+from couchdiscover.commands.volume.plan import Plan, others_relied_on
+from couchdiscover.commands.volume.plan.attach import plan_attach
+from couchdiscover.commands.volume.plan.prune import (
+    plan_prune,
+    report_volumes,
+    spare_pvcs,
+    warn_of_deleted_pvcs,
+)
+from couchdiscover.commands.volume.plan.replace import plan_replace
+from couchdiscover.commands.volume.plan.restore import plan_restore
 from couchdiscover.commands.volume.steps import DeletePvc, DestroyVolume
 from couchdiscover.engine.loop import converge
 from couchdiscover.engine.session import Session
@@ -48,13 +57,13 @@ def list_volumes(session: Session) -> str:
     """Runs ``volume list``."""
     operator = _Operator(session, needs_volumes=False)
     inventory, drained = operator.read(), set[str]()
-    session.warn(plan.warn_of_deleted_pvcs(inventory))
+    session.warn(warn_of_deleted_pvcs(inventory))
     try:
-        drained = nodes.find_drained(session, plan.spare_pvcs(inventory))
+        drained = nodes.find_drained(session, spare_pvcs(inventory))
     except CouchdiscoverError as error:
         session.history.observation = None
         session.warn([f"Cannot tell which pods were drained. {error}"])
-    rows = session.history.volumes = plan.report_volumes(inventory, drained)
+    rows = session.history.volumes = report_volumes(inventory, drained)
     if not rows:
         inventory.require_statefulset()
     kept = counted(len(inventory.kept), "kept volume")
@@ -73,7 +82,7 @@ def prune(session: Session) -> str:
         )
     if unknown := {*settings.names}.difference(inventory.volumes, inventory.pvcs):
         session.warn([f"These volumes do not exist: {join_names(unknown)}."])
-    spare = [] if settings.names else plan.spare_pvcs(inventory)
+    spare = [] if settings.names else spare_pvcs(inventory)
     drained = nodes.find_drained(session, spare)
     if others := [pvc.metadata.name for pvc in spare if pvc.metadata.uid not in drained]:
         session.warn(
@@ -82,7 +91,7 @@ def prune(session: Session) -> str:
                 "See docs/how-to/volumes.md#a-pvc-that-prune-leaves."
             ]
         )
-    done = operator.carry_out(inventory, partial(plan.plan_prune, drained=drained))
+    done = operator.carry_out(inventory, partial(plan_prune, drained=drained))
     if not done.steps:
         return "There is nothing to prune."
     pvcs = counted(sum(isinstance(step, DeletePvc) for step in done.steps), "PVC")
@@ -103,7 +112,7 @@ def replace_volumes(session: Session) -> str:
     # Empty pods must not form a cluster of their own, unless no other pod is left.
     state = ClusterState.EXISTING if len(running) < inventory.replicas else ClusterState.AUTO
     refill = partial(operator.wait_for_cluster, running, state)
-    done = operator.carry_out(inventory, plan.plan_replace, before_destroying=refill)
+    done = operator.carry_out(inventory, plan_replace, before_destroying=refill)
     if settings.dry_run:
         return operator.last_line("There is nothing to replace.", done)
     result = f"These pods will start with empty volumes: {join_names(settings.names)}."
@@ -115,7 +124,7 @@ def replace_volumes(session: Session) -> str:
 def attach(session: Session) -> str:
     """Runs ``volume attach``."""
     operator = _Operator(session)
-    done = operator.carry_out(operator.read(), plan.plan_attach)
+    done = operator.carry_out(operator.read(), plan_attach)
     after = operator.read()
     when = "now" if done.steps else "already"
     result = f"These pods have the volumes {when}: {join_names(done.pods)}."
@@ -136,7 +145,7 @@ def restore(session: Session) -> str:
     if len(snapshots) < inventory.replicas:
         given = f"{counted(len(snapshots), 'snapshot')} for {inventory.replicas} pods"
         session.warn([f"You have named {given}. Go on only if the backup has no more."])
-    done = operator.carry_out(inventory, partial(plan.plan_restore, snapshots=snapshots))
+    done = operator.carry_out(inventory, partial(plan_restore, snapshots=snapshots))
     start = _how_to_start(inventory, len(done.pods))
     return operator.last_line(f"The PVCs are made from the snapshots. {start}", done)
 
@@ -257,7 +266,7 @@ class _Operator:
 
 def _reliable(inventory: Inventory, wanted: Plan) -> set[str]:
     """Returns the UIDs of the PVCs that the check of a plan can rely on."""
-    others = plan.others_relied_on(inventory, wanted.needs_others)
+    others = others_relied_on(inventory, wanted.needs_others)
     return {pvc.metadata.uid for pvc in others if not pvc.is_being_deleted}
 
 
