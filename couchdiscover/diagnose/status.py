@@ -14,7 +14,7 @@ from couchdiscover.cluster.copy_states import CopyState
 from couchdiscover.cluster.nodes import Node, Unavailability
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.diagnose.drains import is_drained
-from couchdiscover.diagnose.finders import renamed_pods
+from couchdiscover.diagnose.finders.renamed import renamed_pods
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.output.statuses import NodeStatus
 

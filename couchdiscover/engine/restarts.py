@@ -65,7 +65,7 @@ class OwnRestarts:
         if (failure := wait.failure) is not None and failure.action == Failure.asking(pod):
             is_only_reason = wait.reason == failure.reason
             wait = Wait({pod: RESTART_PHRASE}) if is_only_reason else replace(wait, failure=None)
-        # ``observe/observer.py`` describes a silent node with phrases such as "to answer in time"
+        # ``observe/survey.py`` describes a silent node with phrases such as "to answer in time"
         # or "to answer: connection refused". A wait for anything else keeps its phrase.
         if wait.pods.get(pod, "").startswith("to answer"):
             wait = replace(wait, pods={**wait.pods, pod: RESTART_PHRASE})

@@ -13,7 +13,7 @@ password is hashed yet, and whether the hash matches.
 While a password is being changed, the user can configure the *former* credentials in addition to
 the current ones, so that a node may accept either.
 
-The file has three independent parts, which ``observer.py`` calls:
+The file has three independent parts, which ``survey.py`` calls:
 
 1. ``Logins`` paces the logins to one pod, and decides when to give up.
 2. ``prepare_logins`` and ``is_still_hashing`` read a node's password hashes without logging in to

@@ -58,7 +58,7 @@ COMMANDS_BY_PLACE = {
     "commands/volume/": CHANGING,
     "commands/volume/nodes.py:_Doubt": "volume_replace volume_attach",
     "commands/volume/plan/replace.py:replaced_templates": "volume_replace volume_restore",
-    "diagnose/finders.py:how_to_complete": "run",  # a part of `couchdiscover run --all-copies`
+    "diagnose/finders/copies.py:how_to_complete": "run",  # a part of `run --all-copies`
 }
 """The commands that can show the messages of a folder, a module or one of its definitions. The
 longest match wins, and no command means that the texts there are not messages."""

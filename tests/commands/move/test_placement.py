@@ -21,7 +21,7 @@ from couchdiscover.commands.move.placement import (
 )
 from couchdiscover.commands.move.steps import Move
 from couchdiscover.couch.shards import ShardMap
-from couchdiscover.diagnose.finders import NOTABLE_BYTES
+from couchdiscover.diagnose.finders.files import NOTABLE_BYTES
 from couchdiscover.diagnose.spread import Domains
 from couchdiscover.kube.topology import Place
 from tests.support.stubs.observations import many
