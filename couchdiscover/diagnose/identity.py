@@ -167,7 +167,7 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
     The repairs have no ``keys`` yet, so that the caller can merge those of several settings.
     """
     # `voters` are the nodes that count towards a majority, and that rules 2 to 4 choose from.
-    voters = _prior_members(observation, group)
+    voters = _voters_among(observation, group)
     if not any(key in node.config.fingerprints for node in voters):
         voters = group  # only joining nodes have a value
     preferred_source = observation.policy.sync_settings_from
@@ -190,12 +190,12 @@ def _repairs(observation: Observation, group: Sequence[Node], key: str) -> list[
     return [Repair(node.pod, source.pod, (), agreed) for node in differing]
 
 
-def _prior_members(observation: Observation, nodes: Sequence[Node]) -> Sequence[Node]:
-    """Returns the nodes that were members before this run, or all ``nodes`` if none of them was.
+def _voters_among(observation: Observation, nodes: Sequence[Node]) -> Sequence[Node]:
+    """Returns those of the ``nodes`` that are voters, or all of them if none is.
 
     This keeps joining nodes from outvoting the existing cluster.
     """
-    return [node for node in nodes if node.name in observation.prior_members] or nodes
+    return [node for node in nodes if node.name in observation.voters] or nodes
 
 
 def _groups_by_scheme(nodes: Sequence[Node], key: str) -> Iterable[list[Node]]:
@@ -280,7 +280,7 @@ def kept_uuid(observation: Observation) -> str:
 
     Among equally new markers, the most common UUID wins.
     """
-    members = _prior_members(observation, observation.joined_nodes)
+    members = _voters_among(observation, observation.joined_nodes)
     markers = [node.volume_marker for node in members if node.volume_marker and node.kept_uuid]
     counts = Counter(marker.server_uuid for marker in markers)
     # Tuples sort by their first field first: the marker's time, and then the UUID's frequency.
@@ -310,7 +310,7 @@ def _needs_kept_uuid(observation: Observation) -> bool:
     """
     if not kept_uuid(observation):
         return False
-    members = _prior_members(observation, observation.joined_nodes)
+    members = _voters_among(observation, observation.joined_nodes)
     with_uuid = [node for node in members if UUID in node.config.fingerprints]
     lacking = {node.pod for node in members if UUID not in node.config.fingerprints}
     source = observation.policy.sync_settings_from

@@ -74,7 +74,7 @@ def test_without_a_majority_the_oldest_node_wins(uptimes, source):
     ("only new nodes have a secret", [{SECRET: None}, {}, {}], copy(SECRET, 1, 0)),
 )
 def test_only_the_former_members_decide_if_they_have_a_value(identities, repairs):
-    assert repairs_for(members(*identities), prior_members=names(0)) == repairs
+    assert repairs_for(members(*identities), voters=names(0)) == repairs
 
 
 @cases(

@@ -134,6 +134,7 @@ def observation(
             "user": "admin",
             "policy": Policy(**of(Policy)),
             "memory": Memory(**of(Memory)),
+            "voters": frozenset(each.name for each in nodes if each.finished),
             "prior_members": frozenset(each.name for each in nodes if each.finished),
             **changes,
         }
