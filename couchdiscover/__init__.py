@@ -5,4 +5,4 @@ continue with ``engine/loop.py`` and ``commands/run/``. docs/design.md explains 
 terms that the packages share.
 """
 
-__version__ = "1.0.0"
+__version__ = "1.1.0"

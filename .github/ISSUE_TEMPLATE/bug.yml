@@ -23,7 +23,7 @@ body:
     attributes:
       label: Versions
       description: "`couchdiscover --version`, CouchDB, Kubernetes, and how CouchDB is deployed"
-      placeholder: couchdiscover 1.0.0, CouchDB 3.5.4 by the official chart 4.6.2, Kubernetes 1.35
+      placeholder: couchdiscover 1.1.0, CouchDB 3.5.4 by the official chart 4.6.2, Kubernetes 1.35
     validations:
       required: true
   - type: dropdown

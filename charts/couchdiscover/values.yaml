@@ -2,7 +2,7 @@
 # Such paths are in https://github.com/your.account/couchdiscover.
 
 # The image of couchdiscover, and how it is pulled. See docs/how-to/install.md#build-the-images.
-image: localhost/couchdiscover:1.0.0
+image: localhost/couchdiscover:1.1.0
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 

@@ -26,7 +26,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: wait-for-couchdb
-          image: localhost/couchdiscover:1.0.0
+          image: localhost/couchdiscover:1.1.0
           # This command changes nothing. It waits until the system databases can be read, and you can add
           # your own databases with --ensure-db. A node that is down only causes a warning, so it does not
           # keep the application from starting.

@@ -60,7 +60,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: couchdiscover
-          image: localhost/couchdiscover:1.0.0
+          image: localhost/couchdiscover:1.1.0
           args: [check, --wait, --write-test, --statefulset=couchdb, --timeout=5m]
           env:
             - name: COUCHDB_USER

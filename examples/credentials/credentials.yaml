@@ -63,7 +63,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: credentials
-          image: localhost/couchdiscover:1.0.0
+          image: localhost/couchdiscover:1.1.0
           command: [/opt/couchdiscover/bin/python3]
           args: [-m, couchdiscover.credentials]
           env:

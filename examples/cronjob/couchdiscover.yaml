@@ -85,7 +85,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: couchdiscover
-              image: localhost/couchdiscover:1.0.0
+              image: localhost/couchdiscover:1.1.0
               # In a Job, you must name the StatefulSet. With --cluster-state=existing, couchdiscover
               # never forms a new cluster: if all volumes are lost, it stops with exit code 6.
               args: [run, --statefulset=couchdb, --cluster-state=existing, --timeout=3m]

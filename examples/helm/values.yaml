@@ -2,7 +2,7 @@
 # ../../charts/couchdb-cluster.
 
 couchdiscover:
-  image: &image localhost/couchdiscover:1.0.0 # change it here, so that the container `reopen` below gets it too
+  image: &image localhost/couchdiscover:1.1.0 # change it here, so that the container `reopen` below gets it too
   rebalance: true # gives new nodes their share of the data
   # The drain and join hooks, which run before and after an upgrade, need more memory because they move data. This is
   # enough for 100,000 databases. It is merged into couchdiscover.resources, and takes precedence where both set a

@@ -4,7 +4,7 @@ kind: Component
 images:
   - name: localhost/couchdiscover
     newName: localhost/couchdiscover # replace this name and the tag
-    newTag: 1.0.0
+    newTag: 1.1.0
   - name: localhost/couchdiscover/couchdb # only for ../poststart/
     newName: localhost/couchdiscover/couchdb
-    newTag: 1.0.0-couchdb3.5.4
+    newTag: 1.1.0-couchdb3.5.4

@@ -78,7 +78,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: couchdiscover
-          image: localhost/couchdiscover:1.0.0
+          image: localhost/couchdiscover:1.1.0
           # With `hold`, the restored _replicator stays on hold, so that replications do not run twice. If
           # this StatefulSet replaces the original, use `start`.
           args: [adopt, --statefulset=couchdb, --replications=hold, --timeout=5m]

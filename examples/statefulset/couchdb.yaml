@@ -346,7 +346,7 @@ spec:
         # Executes `couchdiscover run` whenever CouchDB has started closed. That adds the node to the
         # cluster, waits until it has caught up, and opens it.
         - name: reopen
-          image: localhost/couchdiscover:1.0.0
+          image: localhost/couchdiscover:1.1.0
           command: [/opt/couchdiscover/bin/python3, -m, couchdiscover.reopen]
           env:
             - name: COUCHDB_USER

@@ -94,7 +94,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: couchdiscover
-          image: localhost/couchdiscover:1.0.0
+          image: localhost/couchdiscover:1.1.0
           # In a Job, you must name the StatefulSet.
           args: [run, --statefulset=couchdb, --timeout=5m]
           env:

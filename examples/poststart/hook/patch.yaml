@@ -14,10 +14,10 @@
 # pod's traffic, and the hook waits until its timeout.
 - op: replace
   path: /spec/template/spec/containers/0/image
-  value: localhost/couchdiscover/couchdb:1.0.0-couchdb3.5.4
+  value: localhost/couchdiscover/couchdb:1.1.0-couchdb3.5.4
 - op: replace
   path: /spec/template/spec/initContainers/0/image
-  value: localhost/couchdiscover/couchdb:1.0.0-couchdb3.5.4
+  value: localhost/couchdiscover/couchdb:1.1.0-couchdb3.5.4
 
 # A hook that hangs would prevent the pod from being deleted, so `timeout` stops it. Catching up can take
 # longer, so the hook never fails, which would make Kubernetes kill CouchDB. The node then stays closed, and
