@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
 
 from couchdiscover.commands.volume import steps
 from couchdiscover.commands.volume.inventory import (
@@ -145,7 +144,7 @@ def task_record(
     task = inventory.task(annotation)
     if task is None or task.sources != sources:
         task = Task(inventory.now, {}, sources)
-    return replace(task, old=task.old | volumes_by_uid(old_pvcs))
+    return msgspec.structs.replace(task, old=task.old | volumes_by_uid(old_pvcs))
 
 
 def kept_by(inventory: Inventory, tasks: Mapping[str, Task]) -> list[str]:
