@@ -382,7 +382,7 @@ def _ids(sandbox: Sandbox, path: str, pod: int = 0) -> set[str]:
 @contextmanager
 def _using_views(sandbox: Sandbox, written: dict[str, list[str]]) -> Iterator[Reads]:
     """Writes a document, and reads a view, through the first three pods. A view may lack the newest
-    writes (docs/reference/limits.md#newest-writes). A failed read lacks all rows."""
+    writes (docs/reference/rare-cases.md#newest-writes). A failed read lacks all rows."""
     reads, over = Reads(), threading.Event()
     before = {database: {*names} for database, names in written.items()}
     written_at = dict[str, float]()

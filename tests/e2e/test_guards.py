@@ -20,7 +20,7 @@ UPGRADE = "upgrade", "db", str(to_install(CLUSTER_CHART)), "--reuse-values"
 STATEFULSET = "statefulset/db-couchdb"
 
 
-def test_a_password_that_couchdb_would_shorten_is_refused(namespace, cluster):
+def test_a_shortened_password_is_refused_and_a_read_only_root_is_not(namespace, cluster, client):
     literals = "--from-literal=COUCHDB_USER=admin", "--from-literal=COUCHDB_PASSWORD=plum ;tree"
     namespace.kubectl("create", "secret", "generic", "mine", *literals)
     values = "existingSecret=mine", "secretKeys.sessionSecret=", "secretKeys.erlangCookie="
@@ -28,8 +28,6 @@ def test_a_password_that_couchdb_would_shorten_is_refused(namespace, cluster):
     assert namespace.get("statefulsets")["items"] == []
     cluster.succeed("uninstall", "db")
 
-
-def test_couchdb_starts_on_a_read_only_root(namespace, cluster, client):
     read_only = "containerSecurityContext.readOnlyRootFilesystem=true"
     cluster.succeed(*cluster.installation("replicas=2", read_only))
     client.start()

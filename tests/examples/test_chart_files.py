@@ -21,9 +21,12 @@ def test_no_template_is_random():
     assert templates_that_call(r"rand[A-Z]\w*|uuidv4|now") == []
 
 
-def test_only_the_template_that_skips_hooks_reads_the_cluster():
-    """``test_skipped_hooks.py`` checks that nothing but hooks depends on what it reads."""
-    assert templates_that_call("lookup") == ["charts/couchdb-cluster/templates/_skips.tpl"]
+def test_only_the_templates_that_skip_hooks_or_refuse_read_the_cluster():
+    """``test_skipped_hooks.py`` checks that nothing but hooks depends on what they read."""
+    assert {*templates_that_call("lookup")} == {
+        "charts/couchdb-cluster/templates/_skips.tpl",
+        "charts/couchdb-cluster/templates/check-cluster.yaml",
+    }
 
 
 def test_the_table_of_values_has_the_defaults():

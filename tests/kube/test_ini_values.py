@@ -4,6 +4,7 @@ import base64
 
 import pytest
 
+from couchdiscover.couch.releases import Behaviour
 from couchdiscover.credentials.job import main
 from couchdiscover.kube.ini_values import find_alteration
 from couchdiscover.net.runtime import Runtime
@@ -39,14 +40,18 @@ def test_a_user_name_has_more_such_characters(user, name):
     assert name in find_alteration(user, is_user=True)
 
 
+@pytest.mark.slow
 def test_real_nodes_alter_exactly_these_passwords(real_sandbox):
     values = {f"key{number}": password for number, password in enumerate(PASSWORDS)}
     ini = {"admins": {"admin": "a-password"}, "test": values}  # as the entry point writes them
     sandbox = real_sandbox(1, password="a-password", pod_options={"couchdb-0": {"ini": ini}})
+    version = send_request(sandbox, "couchdb-0", "/").json()["version"]
+    cuts_words = Behaviour.ANY_SEMICOLON_BEGINS_A_COMMENT.holds_in(version)
     for key, password in values.items():
         answer = send_request(sandbox, "couchdb-0", f"/_node/_local/_config/test/{key}")
         is_kept = answer.ok and answer.json() == password.rstrip("\r\n")
-        assert is_kept is not bool(PASSWORDS[password]), repr(password)
+        is_altered = bool(PASSWORDS[password]) or (cuts_words and ";" in password)
+        assert is_kept is not is_altered, repr(password)
 
 
 @pytest.mark.parametrize("pod", [None, "couchdb-0"])

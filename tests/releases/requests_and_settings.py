@@ -172,6 +172,12 @@ def deleted_settings_return_to_the_file(lab: Lab) -> bool:
 
 
 @probe
+def any_semicolon_begins_a_comment(lab: Lab) -> bool:
+    with lab.apart(ini={"probe": {"word": "plum;tree"}}) as own:
+        return own.a.ask(f"{CONFIG}/probe/word") == "plum"
+
+
+@probe
 def peruser_disables_itself(lab: Lab) -> bool:
     with lab.apart(ini={"couch_peruser": {"enable": "true"}}) as own:
         return happens(lambda: "enable = false" in _saved_settings(own.a))

@@ -11,7 +11,7 @@ range. Before a round removes copies from the shard maps, it waits for *old requ
 with the previous maps. Some nodes restart during that wait, to end their own old requests.
 
 It counts the databases that lose a copy, because their ``_changes`` feeds can start a range from
-zero (docs/reference/limits.md#feeds).
+zero (docs/reference/limits.md#feeds-from-zero).
 """
 
 import math

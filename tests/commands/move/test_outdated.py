@@ -12,7 +12,7 @@ import pytest
 
 from couchdiscover.commands.move.apply.fills import TINY_FILES_PER_BATCH
 from couchdiscover.commands.move.observe import TINY_FILE_DOCUMENTS
-from couchdiscover.couch.answers import MOVES_KEY
+from couchdiscover.couch.records import MOVES_KEY
 from couchdiscover_sandbox.http import Request, Wire
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import paths_by_pod, write

@@ -13,7 +13,7 @@ import pytest
 from msgspec import convert
 
 from couchdiscover.cluster.copy_states import checkpoint_name
-from couchdiscover.couch.answers import MOVES_KEY
+from couchdiscover.couch.records import MOVES_KEY
 from couchdiscover.couch.shards import FileInfo
 from couchdiscover_sandbox.http import Request, Response
 from tests.support.checks.guard import run_and_kill

@@ -61,7 +61,7 @@ def test_a_running_pod_keeps_its_volume_while_both_others_lack_its_write(make_sa
     put(sandbox, FULL, "/orders/only", {})
     for pod in (HEALTHY, OTHER):
         sandbox.start(pod)
-    volume(storage, "replace", FULL).expect(6, "Nothing was changed", "--accept-data-loss")
+    volume(storage, "replace", FULL).expect(6, "Nothing was changed", "have caught up")
 
 
 @pytest.mark.slow
@@ -75,7 +75,7 @@ def test_a_volume_is_kept_until_another_node_has_caught_up(make_sandbox, state):
         configure(sandbox, [OTHER], "couchdb/maintenance_mode", "nolb")
     run(sandbox, "run", "--timeout=20s").expect(4)
 
-    volume(storage, "replace", FULL).expect(6, "Nothing was changed", "--accept-data-loss")
+    volume(storage, "replace", FULL).expect(6, "Nothing was changed", "have caught up")
     assert storage.writes == []
 
     sandbox.resume_replication(OTHER)

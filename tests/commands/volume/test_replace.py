@@ -84,7 +84,9 @@ def test_anything_but_yes_is_refused(make_sandbox, nodes, pods, down):
     storage = with_storage(make_sandbox, nodes)
     for pod in down:
         storage.sandbox.stop(pod)
-    volume(storage, "replace", *pods).expect(6, "Nothing was changed", "--accept-data-loss")
+    advice = "once these pods have caught up" if down else "--accept-data-loss"
+    result = volume(storage, "replace", *pods).expect(6, "Nothing was changed", advice)
+    assert ("--accept-data-loss" in result.err) is not bool(down)
     assert storage.writes == []
 
 

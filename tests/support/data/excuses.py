@@ -10,7 +10,7 @@ from enum import Enum, unique
 
 @unique
 class Limit(Enum):
-    """What couchdiscover does not promise. The value is an anchor in docs/reference/limits.md."""
+    """What couchdiscover does not promise. The value is an anchor in limits.md or rare-cases.md."""
 
     # restarts, and changes that a pod misses
     ORDERED_READY = "ordered-ready"
