@@ -41,7 +41,7 @@ def test_the_log_of_a_hook_is_that_of_its_last_attempt(namespace, cluster, reade
     script = "echo $HOSTNAME; exit 1"
     container = {"name": "a", "image": cluster.couchdb_image, "command": ["bash", "-c", script]}
     model = namespace.get("job", "db-couchdiscover-secrets")["spec"]["template"]["spec"]
-    container["securityContext"] = model["containers"][0]["securityContext"]
+    container["securityContext"] = model["containers"][0]["securityContext"] | {"runAsUser": 5984}
     pod = {"containers": [container], "securityContext": model["securityContext"]}
     spec = {"backoffLimit": 1, "template": {"spec": pod | {"restartPolicy": "Never"}}}
     metadata = {"name": "db-couchdiscover-before"}
