@@ -36,7 +36,7 @@ def reaction(effects: Effects) -> str:
     if effects.run is Effect.NOTHING:
         words.append("`run` ignores it.")
     if effects.pod is Effect.READY_WITHOUT_WRITES:
-        words.append("A pod with all databases becomes Ready.")
+        words.append("A starting pod still becomes Ready if it has all databases.")
     if effects.wait is not effects.check:
         words.append(f"`check --wait` {_verb(effects.wait)}.")
     if (effects.adopt in ERRORS) != blocks:
@@ -50,15 +50,25 @@ def _verb(effect: Effect) -> str:
     return "ignores it" if effect is Effect.NOTHING else "warns"
 
 
+def _whole(message: str) -> str:
+    return message.replace("{fix}", "…").replace("{}", "…").replace("…. …", "…")
+
+
+def _beginning(message: str) -> str:
+    return re.split(r": …|\. ", _whole(message))[0] + "…"
+
+
 def _messages(key: str) -> str:
     """Returns a key's messages, grouped by reaction, and shortened if there are several."""
     rows = [row for row in PROBLEMS if row.key == key]
     groups = defaultdict[str, dict[str, None]](dict)
+    reactions = defaultdict[str, set[str]](set)
     for row in rows:
-        text = row.text.replace("{fix}", "…").replace("{}", "…").replace("…. …", "…")
-        if len(rows) > 1:
-            text = re.split(r": …|\. ", text)[0] + "…"
-        groups[reaction(row.effects)][text] = None
+        reactions[_beginning(row.text)].add(reaction(row.effects))
+    for row in rows:
+        # A reader needs the whole message if its beginning fits two reactions.
+        is_whole = len(rows) == 1 or len(reactions[_beginning(row.text)]) > 1
+        groups[reaction(row.effects)][(_whole if is_whole else _beginning)(row.text)] = None
     return "".join(
         f"\n{words}\n\n" + "\n\n".join(f"> {text}" for text in texts) + "\n"
         for words, texts in groups.items()

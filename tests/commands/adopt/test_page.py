@@ -78,7 +78,7 @@ class Operator:
                 sandbox.scale(3)
             case ["--namespace", "copy", "wait", "job/couchdiscover", *_]:
                 self._run_job()
-            case ["wait", *_] | [_, "copy", "wait" | "logs", *_]:
+            case ["wait", *_] | [_, "copy", "wait" | "logs" | "get", *_]:
                 pass  # these commands only read
             case ["label" | "set" | "config", *_] | [_, _, "apply", "-f", "networkpolicy.yaml", *_]:
                 pass
