@@ -3,6 +3,8 @@
 The list must stay short, because the last line also has to quote the last failure.
 """
 
+import re
+
 import pytest
 
 from couchdiscover.commands.move import phases
@@ -61,7 +63,7 @@ def test_long_names_leave_room_for_the_failure(make_sandbox, status):
     sandbox = with_databases(make_sandbox(1), *(letter * 100 for letter in "abcd"))
 
     def refuse(pod, request):
-        is_meant = pod == "couchdb-1" and request.path.endswith("/_security")
+        is_meant = pod == "couchdb-1" and re.search(r"\w{100}\.\d+/_security$", request.path)
         return Response(status, {"error": "error", "reason": "of the test"}) if is_meant else None
 
     intercept(sandbox, refuse)
@@ -69,4 +71,4 @@ def test_long_names_leave_room_for_the_failure(make_sandbox, status):
     assert len(message) <= LONGEST
     assert message.startswith("Timed out")
     assert "of the test. Databases left: aaa" in message
-    assert message.endswith(f"and 1 more. {CORRECT_FIRST}" if status == 400 else "and 1 more.")
+    assert message.endswith(f"and 1 more. {CORRECT_FIRST if status == 400 else TRY_AGAIN}")

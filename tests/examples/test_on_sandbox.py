@@ -17,6 +17,7 @@ from tests.support.setups.nodes import (
     put,
     start_in_order,
 )
+from tests.support.setups.starts import is_open
 
 CREDENTIALS = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": PASSWORD}
 
@@ -111,17 +112,17 @@ def test_a_drained_pod_that_returns_stays_closed_until_it_has_joined(make_sandbo
     sandbox.scale(4, running=False)
     sandbox.restore("couchdb-3", volume)
     sandbox.starts_closed = True
+    sandbox.initialize("couchdb-3")
     sandbox.start("couchdb-3")
     statuses = []
 
-    def note_membership_at_opening(pod, request, proceed):
+    def note_membership_at_opening(pod, request):
         if request.path.endswith("/couchdb/maintenance_mode") and b"false" in request.body:
             statuses.append(
                 len(sandbox.ask("couchdb-0", "GET", "/_membership").json()["cluster_nodes"])
             )
-        return proceed()
 
     intercept(sandbox, note_membership_at_opening)
-    assert ask(sandbox, "couchdb-3", "/_up")["status"] == "maintenance_mode"
+    assert not is_open(sandbox, "couchdb-3")
     assert play(sandbox, "initcontainer", "couchdb-3").code == 0
     assert statuses == [4]

@@ -20,6 +20,7 @@ So many finders call a more specific finder, and leave out what that one reports
 | old names of renamed volumes | ``members_unknown``, ``copies_on_former_members`` |
 | ``node_name_changed`` | ``shard_maps_outdated`` |
 | ``two_clusters`` | ``databases_diverged`` |
+| ``databases_diverged`` | ``copies_incomplete`` |
 | ``files_unmapped`` | ``files_obsolete``, ``files_with_unique_documents`` |
 | ``zone_empty`` | ``zone_missing`` |
 | ``zone_missing`` | ``nodes_empty`` |

@@ -23,7 +23,7 @@ from couchdiscover.diagnose.finders import (
     joined_nodes,
     without_details,
 )
-from couchdiscover.diagnose.finders.members import members_stale
+from couchdiscover.diagnose.finders.members import databases_diverged, members_stale
 from couchdiscover.diagnose.finders.nodes import is_single_node
 from couchdiscover.diagnose.finders.renamed import renamed_pods
 from couchdiscover.diagnose.finders.zones import zone_missing
@@ -42,7 +42,9 @@ def copies_incomplete(observation: Observation) -> Subjects:
         unchecked = copies.files_on(node.name, CopyState.NOT_CHECKED).difference(*unreadable)
         if files := copies.files_on(node.name, CopyState.INCOMPLETE) | unchecked:
             subjects[node.pod] = counted(len(files), "shard copy", "shard copies")
-    return subjects
+    # A node that must not join cannot catch up either.
+    diverged = databases_diverged(observation) if subjects else {}
+    return {pod: count for pod, count in subjects.items() if pod not in diverged}
 
 
 CopyFilter = Callable[[Observation, Copy], bool]

@@ -630,9 +630,9 @@ def a_database_that_does_not_exist(make):
     yield make_cluster(make)
 
 
-@situation("nodes_disconnected", (4, 0, 3, 4))
+@situation("nodes_disconnected", (4, 4, 3, 4))
 def a_member_that_is_cut_off(make):
-    """The disconnected pod may start, because no client has written since it was cut off."""
+    """The disconnected pod must not become Ready, or it would have its own version of the data."""
     sandbox = make_cluster(make)
     pass_time(sandbox)
     separate(sandbox, "couchdb-1")
