@@ -118,9 +118,7 @@ def test_a_drained_pod_that_returns_stays_closed_until_it_has_joined(make_sandbo
 
     def note_membership_at_opening(pod, request):
         if request.path.endswith("/couchdb/maintenance_mode") and b"false" in request.body:
-            statuses.append(
-                len(sandbox.ask("couchdb-0", "GET", "/_membership").json()["cluster_nodes"])
-            )
+            statuses.append(len(sandbox.ask("couchdb-0", "GET", "/_membership")["cluster_nodes"]))
 
     intercept(sandbox, note_membership_at_opening)
     assert not is_open(sandbox, "couchdb-3")
