@@ -1,4 +1,4 @@
-"""Draws the picture in docs/design.md: the program's folders and their imports.
+"""Draws the picture in CONTRIBUTING.md: the program's folders and their imports.
 
 ``nox -s pages`` updates the picture. A test checks that it is up to date.
 """
@@ -9,7 +9,7 @@ from pathlib import Path
 import grimp
 
 PROGRAM = "couchdiscover"
-PAGE = Path(__file__).parents[2] / "docs" / "design.md"
+PAGE = Path(__file__).parents[2] / "CONTRIBUTING.md"
 BLOCK = re.compile(r"(?<=^```mermaid\n)graph TD\n.*?(?=^```$)", re.DOTALL | re.MULTILINE)
 """Matches the generated picture. The page's hand-drawn pictures do not begin with ``graph``."""
 EXCLUDED = {"__init__", "__main__"}

@@ -36,7 +36,7 @@ def reaction(effects: Effects) -> str:
     if effects.run is Effect.NOTHING:
         words.append("`run` ignores it.")
     if effects.pod is Effect.READY_WITHOUT_WRITES:
-        words.append("A starting pod still becomes Ready if it has all databases.")
+        words.append("A starting pod can still succeed.")
     if effects.wait is not effects.check:
         words.append(f"`check --wait` {_verb(effects.wait)}.")
     if (effects.adopt in ERRORS) != blocks:

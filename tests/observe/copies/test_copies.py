@@ -92,7 +92,7 @@ def test_a_pod_that_does_not_catch_up_becomes_ready_only_if_it_must_not_wait(mak
     assert "not verified as complete: couchdb-2 (2 shard copies)" in ended.json["warnings"][0]
     assert ended.last_line.endswith("Verified: 4 shard copies. 1 warning.")
     separate(sandbox, "couchdb-2")
-    run(sandbox, "--timeout=20s", pod="couchdb-2").expect(4, "to connect to couchdb-0")
+    run(sandbox, "--timeout=20s", pod="couchdb-2").expect(4, "to be connected to all members")
 
 
 def test_a_refill_that_advances_does_not_time_out(sandbox):

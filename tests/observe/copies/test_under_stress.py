@@ -51,8 +51,8 @@ def test_an_unreadable_only_copy_is_not_verified(make_sandbox):
     assert [run(sandbox, command).code for command in ("check", "run")] == [3, 3]
 
 
-def test_a_node_in_maintenance_does_not_wait_for_an_unreadable_source(make_sandbox):
-    """One damaged file must not keep the whole node in maintenance mode."""
+def test_a_refill_from_an_unreadable_source_opens_only_with_consent(make_sandbox):
+    """The source can recover, and until then the empty copies would hide its documents."""
     sandbox = form_cluster(make_sandbox(2))
     create_documents(sandbox, "couchdb-0", "orders")
     sandbox.network.skip(60)
@@ -60,10 +60,11 @@ def test_a_node_in_maintenance_does_not_wait_for_an_unreadable_source(make_sandb
     sandbox.lose_volume("couchdb-1")
     sandbox.network.skip(5)
     break_files(sandbox, "orders", "couchdb-0")
-    ended = run(sandbox, pod="couchdb-1")
+    run(sandbox, pod="couchdb-1").expect(4, "--start-alone", "eacces")
+    assert ask(sandbox, "couchdb-1", MAINTENANCE) == "true"
+    ended = run(sandbox, "--start-alone", pod="couchdb-1")
     ended.expect(0, "Not checked: 2 shard copies without another copy to compare")
     assert "cannot read shard files: couchdb-0" in str(ended.json["warnings"])
-    assert "close_node" in ended.step_kinds, ended.err
     assert ask(sandbox, "couchdb-1", MAINTENANCE) == "false"
 
 

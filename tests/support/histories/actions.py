@@ -345,7 +345,9 @@ class Actions:
             return True
         if "podManagementPolicy: Parallel" in text or "without the postStart hook" in text:
             self._create_again(text)
-        elif match := re.search(r"(?:such pods|answer|nodes): (.*?)\. .*delete their doc", text):
+        elif match := re.search(
+            r"(?:such pods:|answer:|writes of) (.*?)\. .*delete their doc", text
+        ):
             with self._without_hook(is_advised="remove the postStart hook" in text):
                 self._delete_members(re.findall(r"\w+@[\w.-]+", match[1]))
         elif created := self._created_after_restore(text):

@@ -62,7 +62,7 @@ def test_the_other_copy_is_on_a_member_that_is_gone_for_good(sandbox):
     sandbox.scale(2)
     sandbox.lose_volume("couchdb-1")
     advice = "If they are gone for good, delete their documents in _nodes."
-    run(sandbox, "--timeout=10s", pod="couchdb-1").expect(4, "unavailable nodes", advice)
+    run(sandbox, "--timeout=10s", pod="couchdb-1").expect(4, f"writes of {gone}", advice)
     remove_member(sandbox, "couchdb-0", gone)
     wait_until(
         lambda: gone not in ask(sandbox, "couchdb-1", "/_membership")["cluster_nodes"],
