@@ -1,8 +1,8 @@
 """Upgrades a cluster of the last release, and follows the pages on upgrades and rotations.
 
-The test cluster has only one release of CouchDB, so the image with the postStart hook, which
-contains the same CouchDB, stands in for another release. tests/diagnose/test_rollback.py shows what
-happens to the data with two real releases.
+The journey begins with that release's CouchDB, if the cluster has it. In later steps, the image
+with the postStart hook, which contains the present CouchDB, stands in for another release.
+tests/diagnose/test_rollback.py shows what a real rollback to 3.3 does to the data.
 
 Each rotation first runs with a failing program, after which nothing may have changed. A mistake in
 these commands could store an empty password, or stop all pods for nothing.
@@ -62,6 +62,11 @@ done </dev/null &>/dev/null &
 @pytest.fixture
 def other_image(namespace):
     return namespace.images[f"{OUR_IMAGE}/couchdb"]
+
+
+@pytest.fixture
+def released_image(cluster):
+    return os.getenv("E2E_RELEASED_COUCHDB_IMAGE", cluster.couchdb_image)
 
 
 def assert_all_run(namespace, image):
@@ -134,14 +139,14 @@ def logged_in(reader, pod=FIRST, password=None):
 
 
 def test_a_deployer_needs_more_than_the_role_edit_to_install_the_last_release(
-    namespace, cluster, client
+    namespace, cluster, client, released_image
 ):
     if not (released := os.getenv("E2E_RELEASED")):
         pytest.fail("E2E_RELEASED is not set. Use `nox -s e2e` in a clone with the whole history.")
     values = "replicas=2", CHEAP_HASHES, f"couchdiscover.image={cluster.image}-released"
     chart = str(Path(released, "charts", CLUSTER_CHART.name))
     installation = ["upgrade", "--install", "db", chart, "--wait", "--kube-as-user=deployer"]
-    installation += options_for([*cluster.values, *values])
+    installation += options_for([*cluster.values, *values, f"image={released_image}"])
     namespace.kubectl("create", "rolebinding", "edit", "--clusterrole=edit", "--user=deployer")
     assert_failed(cluster.helm(*installation), r"roles\.rbac\.authorization\.k8s\.io .*forbidden")
 
@@ -153,18 +158,26 @@ def test_a_deployer_needs_more_than_the_role_edit_to_install_the_last_release(
 
 
 @pytest.mark.runs(UPGRADES, UPGRADE_THE_CHART, VERIFY)
-def test_the_upgrade_to_this_chart_does_not_split_the_cluster(namespace, cluster, reader):
+def test_the_upgrade_to_this_chart_does_not_split_the_cluster(
+    namespace, cluster, reader, released_image
+):
     def identity():
         return setting(namespace, "couchdb/uuid"), namespace.get("secret", "db-couchdb")["data"]
 
     before = identity()
     reader.follow(UPGRADES, UPGRADE_THE_CHART, IMAGE=cluster.image, HELM_KUBEASUSER="deployer")
-    assert_all_run(namespace, cluster.couchdb_image)  # before `run`, which could repair it
+    assert_all_run(namespace, released_image)  # before `run`, which could repair it
     assert identity() == before
     for pod in PODS:
         assert container(namespace.get("pod", pod), "reopen")["image"] == cluster.image
     reader.follow(UPGRADES, VERIFY)
     cluster.succeed("test", "db", "--logs", "--kube-as-user=deployer")
+
+
+@pytest.mark.runs(UPGRADES, UPGRADE, VERIFY)
+def test_couchdb_is_upgraded_after_couchdiscover(namespace, cluster, reader):
+    reader.follow(UPGRADES, UPGRADE, VERIFY, NEW_IMAGE=cluster.couchdb_image)
+    assert_all_run(namespace, cluster.couchdb_image)
 
 
 @pytest.mark.runs(ROTATION, "secret=", VERIFY)

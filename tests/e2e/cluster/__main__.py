@@ -11,6 +11,8 @@ E2E_VM_ARGS is a further line for vm.args in the stand-in for CouchDB's image.
 
 For the test of an upgrade, E2E_RELEASED names a folder with the files of the commit ``RELEASED``,
 and their image is ``$E2E_IMAGE-released``. Both are missing in a clone without that commit.
+That test begins with CouchDB's image in E2E_RELEASED_COUCHDB_IMAGE. With kind, that is the commit's
+default. A cluster from packages builds it from the release in E2E_RELEASED_COUCHDB_HOME, if set.
 
 It exits like the command, or with ``CANNOT_START`` if this machine cannot run a cluster.
 """

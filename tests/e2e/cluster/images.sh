@@ -33,14 +33,14 @@ debian_image() {
     finish debian --env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 }
 
-couchdb_image() { # has the paths, the user, the ports and the command of the official image
+couchdb_image() { # couchdb_image NAME FOLDER: has the paths, the user, the ports and the command of the official image
     begin localhost/debian:e2e
-    local home=$root/opt/couchdb
-    cp -a "$RELEASE/." "$home"
-    find "$RELEASE/.." -maxdepth 1 -name '*.so*' -exec cp -a -t "$root/opt" {} + # conda's programs look for them there
+    local home=$root/opt/couchdb release=$2
+    cp -a "$release/." "$home"
+    find "$release/.." -maxdepth 1 -name '*.so*' -exec cp -a -t "$root/opt" {} + # conda's programs look for them there
     install /usr/bin/curl "$root/usr/bin/" # the official image has it, and our pages rely on that
     # curl and a release that was built from source need libraries of this machine, such as libicu for views.
-    { find "$RELEASE" /usr/bin/curl -type f \( -name '*.so' -o -perm -u+x \) -exec ldd {} + 2>/dev/null || true; } |
+    { find "$release" /usr/bin/curl -type f \( -name '*.so' -o -perm -u+x \) -exec ldd {} + 2>/dev/null || true; } |
         awk '$2 == "=>" && $3 ~ "^(/usr)?/lib" { print $3 }' | sort -u | while read -r library; do
         [[ -e $root$library ]] || install -D "$library" "$root$library"
     done
@@ -57,8 +57,8 @@ couchdb_image() { # has the paths, the user, the ports and the command of the of
     chmod 777 "$home"/{data,etc/local.d} # other users can write here, and nowhere else
     install "$here/entrypoint.sh" "$root/usr/local/bin/docker-entrypoint.sh"
     ln -s usr/local/bin/docker-entrypoint.sh "$root/"
-    finish couchdb --entrypoint '["tini", "--", "/docker-entrypoint.sh"]' --cmd /opt/couchdb/bin/couchdb
-    save couchdb
+    finish "$1" --entrypoint '["tini", "--", "/docker-entrypoint.sh"]' --cmd /opt/couchdb/bin/couchdb
+    save "$1"
 }
 
 build() { # builds the stage $1 of the Containerfile in the current folder as localhost/$2:e2e
@@ -77,7 +77,8 @@ debian_image
     build couchdiscover couchdiscover
     [[ -z ${E2E_RELEASED:-} ]] || (cd "$E2E_RELEASED" && build couchdiscover released)
 } &
-couchdb_image
+couchdb_image couchdb "$RELEASE"
+[[ -z ${E2E_RELEASED_COUCHDB_HOME:-} ]] || couchdb_image couchdb-released "$E2E_RELEASED_COUCHDB_HOME"
 build couchdb couchdb-couchdiscover
 wait $!
 [[ -z ${E2E_DIST:-} ]] || install -D -m 644 -t "$E2E_DIST/images" "$WORK"/images/*couchdiscover.tar

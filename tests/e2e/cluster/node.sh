@@ -89,6 +89,7 @@ echo "Started the cluster ($SECONDS s more)"
 
 export E2E_IMAGE=localhost/couchdiscover:e2e E2E_COUCHDB_IMAGE=localhost/couchdb:e2e
 export E2E_POSTSTART_IMAGE=localhost/couchdb-couchdiscover:e2e
+export E2E_RELEASED_COUCHDB_IMAGE=localhost/couchdb${E2E_RELEASED_COUCHDB_HOME:+-released}:e2e
 export E2E_CONTROL_PLANE=node E2E_POWER=$here/worker.sh
 "$@"
 exit # so that bash stays the first process, which adopts the containers' orphans
