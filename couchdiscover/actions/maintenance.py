@@ -64,6 +64,19 @@ def admit_node(writer: NodeWriter, started: str) -> None:
         writer.set_in_memory(*MAINTENANCE_OWNER, MaintenanceOwner.JOIN, decided_on=sections)
 
 
+def change_full_mode(writer: NodeWriter, mode: str) -> None:
+    """Leaves a node that we keep closed ajar ("nolb"), or closes it again ("true").
+
+    Another run could open the node after our reading. So we write the owner again, and the mode is
+    then still ours to end.
+    """
+    sections = writer.config()
+    config = config_of(sections)
+    if config.is_closed and config.maintenance_owner.mode == "true" and config.maintenance != mode:
+        writer.set_in_memory(*MODE_SETTING, mode, decided_on=sections)
+        writer.set_in_memory(*MAINTENANCE_OWNER, config.maintenance_owner)
+
+
 def open_node(writer: NodeWriter, started: str) -> None:
     """Ends the mode in which a node has started, unless a refill has taken it over."""
     if _is_same_start(writer, started):
@@ -93,7 +106,7 @@ def recording_absent_peers(readers: Readers, node: Node) -> Iterator[None]:
     for peer in (p for p in peers if p.name in absent or node.name in p.config.opened_without):
         with suppress(CouchFailure):
             other = NodeWriter(readers.of_pod(peer.pod))
-            if all(config_of(each.config()).maintenance != "true" for each in (writer, other)):
+            if not any(config_of(each.config()).is_closed for each in (writer, other)):
                 other.delete_in_memory(OPENED_WITHOUT, node.name)
                 writer.delete_in_memory(OPENED_WITHOUT, peer.name)
 
@@ -105,7 +118,9 @@ def end_maintenance(writer: NodeWriter, *owners: MaintenanceOwner) -> None:
     if owner not in owners:
         return  # the node has restarted, or another run was faster
     # JOIN also owns the full mode, if an admission was killed halfway or the node has restarted.
-    own_modes = ("true", owner.mode) if owner.awaits_opening else (owner.mode,)
+    # And START and REFILL own nolb while the node is ajar.
+    is_closing = owner.awaits_opening or owner is MaintenanceOwner.REFILL
+    own_modes = ("true", "nolb") if is_closing else (owner.mode,)
     if config.maintenance in own_modes:
         writer.set_in_memory(*MODE_SETTING, "false")
     # After a refill, leave ENDED_REFILL behind, so that a later run does not put the

@@ -51,6 +51,17 @@ def missing_proof(observation: Observation, node: Node) -> MissingProof | None:
     return MissingProof(tuple(sorted(pods)), files) if files or pods else None
 
 
+def closed_ranges(observation: Observation, name: str) -> FileSet:
+    """Returns the ranges without an open copy that the node ``name`` can reach.
+
+    The node can receive no documents for their databases (``Behaviour.PUSHES_NEED_AN_OPEN_COPY``).
+    """
+    node = observation.node(observation.pod_by_name.get(name))
+    closed = {other.name for other in observation.nodes if other.is_in_maintenance}
+    serving = node.connected - closed if node else frozenset()
+    return observation.maps.files_where(serving.isdisjoint)
+
+
 def is_connected(observation: Observation, node: Node) -> bool:
     """Whether a node is connected to most of the members that respond, itself included.
 

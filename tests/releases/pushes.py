@@ -41,6 +41,22 @@ def redirects_pushes(lab: Lab) -> bool:
 
 
 @probe
+def pushes_need_an_open_copy(lab: Lab) -> bool:
+    database, mode = lab.create(lab.a, lab.b), "couchdb/maintenance_mode"
+    lab.a.fill(database, 1)
+    for node in lab.nodes:
+        node.set(mode, "true")
+    lab.begin_push(database)
+    is_refused = not happens(lambda: lab.b.count(database))
+    lab.a.set(mode, "nolb")
+    is_stored = happens(lambda: lab.b.count(database))
+    lab.a.set(mode, "true")
+    lab.a.ask(f"{database.file}/later", "PUT", {})
+    lab.begin_push(database)
+    return is_refused and is_stored and happens(lambda: lab.b.count(database) == 2)
+
+
+@probe
 def uses_unmapped_files(lab: Lab) -> bool:
     missing = prepare_fill(lab, 1)
     lab.b.ask(missing.file, "DELETE")

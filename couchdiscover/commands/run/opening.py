@@ -3,8 +3,8 @@
 Peers read from a node as soon as they are connected, however empty or outdated it is, and even
 while its pod is not Ready. So our pods start every node in maintenance mode (*closed*), and ``run``
 *opens* it by one rule: for each of its ranges, it has caught up with enough connected copies to
-have every write that got status 201 (``diagnose/proof.py``). No timeout opens a node. Internal
-replication also works between closed nodes, so a cluster whose pods all start at once recovers.
+have every write that got status 201 (``diagnose/proof.py``). No timeout opens a node. Closed nodes
+count as peers, so a cluster whose pods all start at once recovers (``repair/deadlock.py``).
 
 A node without copies is *admitted* at once, after which only ``/_up`` fails (nolb). It is opened
 when it has joined and has all shard maps, because some images create ``_users`` as soon as ``/_up``

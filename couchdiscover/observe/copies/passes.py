@@ -27,6 +27,7 @@ from couchdiscover.cluster.copy_states import spread_sample
 from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.couch.reader import NodeReader
 from couchdiscover.couch.shards import NodeNames, Transfer
+from couchdiscover.diagnose.proof import closed_ranges
 from couchdiscover.diagnose.volumes import lost_volumes
 from couchdiscover.observe.copies.comparison import read_counts
 from couchdiscover.observe.copies.missed_settings import screen_security
@@ -88,6 +89,8 @@ class Pass(Struct):
     """Peers that have been away since. One that keeps restarting must not keep the node closed."""
     _reached: dict[str, str] = field(default_factory=dict)
     """By peer, the last database whose mark only a pass can have removed."""
+    _closed: FileSet = field(default_factory=FileSet)
+    """The ranges without an open copy at the last poll."""
     _pending: PendingChanges = field(default_factory=PendingChanges)
     _screened_at: float = -math.inf
 
@@ -109,12 +112,16 @@ class Pass(Struct):
         while self._drop_removed_marks(readers):
             pass
         now = readers.now()
-        if len(self.marks) < before:
+        # A push to a database with a closed range can fail unnoticed, until it is repeated.
+        closed = closed_ranges(readers.observation, self.target)
+        if len(self.marks) < before or self._closed - closed:
             self.advanced_at = now
+        self._closed = closed
         is_due = not (self.marks or self.unscreened) and now >= self.advanced_at + SETTLE_SECONDS
         if is_due and self._pending.read(readers, shared) == 0:
             tails = (_from(self._reached.get(name, ""), files) for name, files in shared.items())
-            self.covered = FileSet().union(*shared.values()).difference(*tails)
+            pushed = FileSet().union(*shared.values()).difference(*tails)
+            self.covered = pushed.without_databases_of(closed)
         # After a node has stopped in the middle of a pass, its peers can refuse to begin another.
         # The other two thirds of the timeout remain for reading the copies.
         elif now - self.progress_at >= readers.observation.policy.timeout / 3:

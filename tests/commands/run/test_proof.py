@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 
 from couchdiscover.couch.records import VOLUME_MARKER
+from couchdiscover.observe.copies import stalls
 from couchdiscover_sandbox.http import SERVERS, Response
 from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import form_cluster, run
@@ -27,8 +28,10 @@ from tests.support.setups.nodes import (
 )
 from tests.support.setups.orders import FIRST, POD, SECOND, file_on
 from tests.support.setups.starts import (
+    all_behind,
     is_open,
     killed_at_each_write,
+    lacking,
     new_nodes,
     not_created,
     start_like_the_chart,
@@ -315,3 +318,40 @@ def test_only_a_verified_volume_does_without_the_api(make_sandbox, monkeypatch):
     sandbox.ask(POD, "DELETE", f"/_node/_local/_dbs/{VOLUME_MARKER}")
     run_without_api(sandbox, monkeypatch, QUICK).expect(4, "Kubernetes API")
     assert not is_open(sandbox, POD)
+
+
+@pytest.mark.slow
+@pytest.mark.in_ci
+@pytest.mark.parametrize(("nodes", "copies"), [(3, 3), (3, 2), (5, 3)])
+def test_closed_nodes_that_each_lack_a_write_all_open(make_sandbox, nodes, copies):
+    sandbox = form_cluster(make_sandbox(nodes))
+    written = all_behind(sandbox, copies)
+
+    def note_missing_writes(pod, request):
+        if request.path.endswith("/maintenance_mode") and request.body == b'"false"':
+            missing.extend(lacking(sandbox, written, pod))
+
+    missing = []
+    intercept(sandbox, note_missing_writes)
+    for ended in run_together(sandbox, sandbox.pods):
+        ended.expect(0)
+    assert missing == []
+    assert all(is_open(sandbox, pod) for pod in sandbox.pods)
+
+
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_a_run_that_is_killed_while_its_node_is_ajar_does_no_harm(make_sandbox, monkeypatch):
+    monkeypatch.setattr(stalls, "STALL_SECONDS", 3.0)
+
+    def prepare():
+        sandbox = form_cluster(make_sandbox(3))
+        written[:] = all_behind(sandbox, 3)
+        return sandbox
+
+    written = []
+    for writes, sandbox in killed_at_each_write(prepare, POD):
+        assert not (is_open(sandbox, POD) and lacking(sandbox, written, POD)), writes
+        run(sandbox, pod=POD).expect(0)
+        assert is_open(sandbox, POD), writes
+        assert lacking(sandbox, written, POD) == [], writes

@@ -23,7 +23,13 @@ from tests.support.setups.refills import (
     using_views,
     writing_to,
 )
-from tests.support.setups.starts import is_open, new_nodes, start_like_the_chart
+from tests.support.setups.starts import (
+    all_behind,
+    is_open,
+    lacking,
+    new_nodes,
+    start_like_the_chart,
+)
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -149,3 +155,15 @@ def test_a_restarted_node_with_many_databases_opens_after_the_passes(real_sandbo
         running.wait().expect(0, "that CouchDB has synchronized by itself")
     sandbox.stop(FIRST)
     assert ask(sandbox, POD, f"{changes}?since={position}")["results"] == [], "the feed rewinds"
+
+
+@pytest.mark.parametrize("copies", [pytest.param(3, marks=pytest.mark.in_ci), 2])
+def test_closed_nodes_that_each_lack_a_write_all_open(real_sandbox, copies):
+    sandbox = form_cluster(real_sandbox(3, ini={"chttpd_auth": {"iterations": "10"}}))
+    written = all_behind(sandbox, copies)
+    runs = {pod: start(sandbox, pod=pod) for pod in sandbox.pods}
+    for pod, running in runs.items():
+        running.wait().expect(0)
+        assert is_open(sandbox, pod)
+        assert lacking(sandbox, written, pod) == []
+    assert any("to nolb" in running.read("err") for running in runs.values())

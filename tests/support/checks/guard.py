@@ -213,6 +213,8 @@ class Guard:
         in a drain, the mode may end only after the volume has been refilled.
         """
         owner = node.config.get("couchdiscover", "maintenance")
+        if owner in ("start", "refill") and request.json() == "nolb":
+            return "" if request.headers.get(PERSIST) == "false" else "it would be saved"
         if owner in ("start", "join") and request.headers.get(PERSIST) == "false":
             if request.json() == "true":
                 return "the pod is Ready" if self.sandbox.is_ready(self._pod_of(node)) else ""

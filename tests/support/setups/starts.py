@@ -4,10 +4,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 
+from couchdiscover_sandbox.couchdb.volume import has_hash
 from tests.support.checks.guard import Guard
 from tests.support.running.scheduler import KILLED, Scheduler
-from tests.support.setups.nodes import Make, send_request, stop_pods
+from tests.support.setups.documents import paths_by_pod
+from tests.support.setups.nodes import Make, put, send_request, stop_pods
 from tests.support.setups.sandbox import Sandbox
+from tests.support.waiting import wait_until
 
 
 def start_like_the_chart(sandbox: Sandbox, pod: str, *, empty: bool = False) -> None:
@@ -58,3 +61,29 @@ def not_created(sandbox: Sandbox, *pods: str) -> Iterator[None]:
     yield
     sandbox.existing.update(hidden)
     sandbox.publish()
+
+
+def all_behind(sandbox: Sandbox, copies: int) -> list[tuple[str, str]]:
+    """Restarts all pods closed, just after each copy has received a write that the others lack.
+
+    Returns each written document's path, once for each pod that should have it.
+    """
+    put(sandbox, sandbox.pods[0], f"/outage?q={len(sandbox.pods)}&n={copies}")
+    wait_until(lambda: all(send_request(sandbox, pod, "/outage").ok for pod in sandbox.pods))
+    files = paths_by_pod(sandbox, "outage")
+    ids, documents = (f"d{number}" for number in count()), []
+    for pod, path in files:  # within the 5 s before CouchDB pushes a write
+        hash_range = path.split("%2F")[1]
+        documents.append(f"{path}/{next(each for each in ids if has_hash(hash_range, each))}")
+        put(sandbox, pod, documents[-1], {})
+    for pod in sandbox.pods:
+        sandbox.stop(pod, kill=True)
+    for pod in sandbox.pods:
+        start_like_the_chart(sandbox, pod)
+    return [(pod, doc) for pod, path in files for doc in documents if doc.startswith(path)]
+
+
+def lacking(sandbox: Sandbox, written: list[tuple[str, str]], pod: str) -> list[str]:
+    """Returns those of the documents from ``all_behind`` that a pod's files lack."""
+    own = (path for owner, path in written if owner == pod)
+    return [path for path in own if "_rev" not in sandbox.ask(pod, "GET", path)]
