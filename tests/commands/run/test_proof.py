@@ -355,3 +355,20 @@ def test_a_run_that_is_killed_while_its_node_is_ajar_does_no_harm(make_sandbox, 
         run(sandbox, pod=POD).expect(0)
         assert is_open(sandbox, POD), writes
         assert lacking(sandbox, written, POD) == [], writes
+
+
+@pytest.mark.slow
+@pytest.mark.in_ci
+def test_empty_copies_do_not_stand_in_for_those_of_a_closed_peer(make_sandbox):
+    sandbox = form_cluster(make_sandbox(2))
+    put(sandbox, FIRST, "/single?q=2&n=1")  # a range that is lost for good
+    put(sandbox, FIRST, "/orders?q=1")
+    write(sandbox, "orders", [1])
+    sandbox.network.skip(10)
+    form_cluster(sandbox)
+    start_like_the_chart(sandbox, FIRST)
+    start_like_the_chart(sandbox, SECOND, empty=True)
+    assert "to nolb" not in run(sandbox, "--timeout=40s", pod=SECOND).expect(4).err
+    for ended in run_together(sandbox, sandbox.pods):
+        ended.expect(0)
+    assert "d1" in file_on(sandbox, SECOND, "orders").docs

@@ -46,5 +46,6 @@ def _must_be_ajar(observation: Observation, node: Node) -> bool:
     usable = closed & observation.mapped_on(node.name)
     if node.name in (lost := lost_volumes(observation)):
         # An empty copy must not stand in for one that has the data.
-        usable &= observation.maps.files_where(lambda names: all(name in lost for name in names))
+        empty = observation.maps.files_where(lambda names: all(name in lost for name in names))
+        usable &= empty - empty.without_databases_of(incomplete)
     return bool(usable)
