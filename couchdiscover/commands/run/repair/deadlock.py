@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from couchdiscover.cluster.nodes import Node
 from couchdiscover.cluster.observation import Observation
 from couchdiscover.commands.run.repair.steps import CloseAgain, CorrectSecurity, LeaveAjar
+from couchdiscover.couch.file_sets import FileSet
 from couchdiscover.diagnose.proof import closed_ranges
 from couchdiscover.diagnose.volumes import lost_volumes
 
@@ -33,19 +34,24 @@ def end_deadlock(observation: Observation) -> Iterator[LeaveAjar | CloseAgain | 
 
 
 def _must_be_ajar(observation: Observation, node: Node) -> bool:
-    """Whether only closed ranges hold a node back, and it has a copy of one that others may read.
+    """Whether this run is waiting for a closed range, and the node could help with a copy.
 
-    Its other copies are then complete, and a database with a closed range fails for clients anyway.
+    Its copies of other databases must be complete, because peers could read those too. A database
+    with a closed range fails for clients anyway.
     """
-    incomplete = observation.copies.incomplete.on(node.name)
-    if not (incomplete and node.config.is_closed and node.config.maintenance_owner.mode == "true"):
+    if not (node.config.is_closed and node.config.maintenance_owner.mode == "true"):
         return False
+    incomplete, maps = observation.copies.incomplete, observation.maps
     closed = closed_ranges(observation, node.name)
-    if incomplete.without_databases_of(closed):
+    if incomplete.on(node.name).without_databases_of(closed):
         return False
-    usable = closed & observation.mapped_on(node.name)
+    # No mode helps a database of which a whole range is on nodes that are down.
+    curable = closed.without_databases_of(maps.files_where(node.connected.isdisjoint))
+    awaited = FileSet().union(*(incomplete.on(each.name) for each in observation.target_nodes))
+    blocking = curable - curable.without_databases_of(awaited)
     if node.name in (lost := lost_volumes(observation)):
         # An empty copy must not stand in for one that has the data.
-        empty = observation.maps.files_where(lambda names: all(name in lost for name in names))
-        usable &= empty - empty.without_databases_of(incomplete)
-    return bool(usable)
+        empty = maps.files_where(lambda names: all(name in lost for name in names))
+        return bool(blocking & empty & observation.mapped_on(node.name))
+    # Any closed range counts, because the node that we are waiting for could be waiting for it.
+    return bool(blocking and curable & observation.mapped_on(node.name))
