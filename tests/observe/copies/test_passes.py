@@ -181,11 +181,13 @@ def test_all_pods_start_at_once(make_sandbox):
 
     def look(*_):
         is_outdated = file_on(sandbox, POD, "db23").settings.get("_security") != ANN_ONLY
+        is_outdated |= "d0" not in file_on(sandbox, POD, "db27").docs
         early.append(is_outdated and sandbox.node(POD).maintenance == "false")
 
     intercept(sandbox, look)
-    for ended in run_together(sandbox, sandbox.pods):
-        ended.expect(0, BY_PASS)
+    results = [ended.expect(0) for ended in run_together(sandbox, sandbox.pods)]
+    # While all are closed, a push can fail unnoticed, so the first node has to read its copies.
+    assert not all(BY_PASS in ended.last_line for ended in results)
     assert not any(early)
     assert all(is_open(sandbox, pod) for pod in sandbox.pods)
 
