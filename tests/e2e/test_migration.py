@@ -95,7 +95,8 @@ def assert_each_has_a_copy(namespace, pods, session):
 def test_the_official_chart_gets_the_cronjob(namespace, cluster, reader, client):
     values = plain_official_values() | {"clusterSize": 1, "createAdminSecret": True}
     repository, _, tag = cluster.couchdb_image.rpartition(":")
-    values["image"] = values["initImage"] = {"repository": repository, "tag": tag}
+    for image in ("image", "initImage"):
+        values[image] |= {"repository": repository, "tag": tag}
     values["resources"]["requests"]["cpu"] = "20m"
     write("old.yaml", values)
     cluster.succeed("install", "db", str(OFFICIAL_CHART), "--wait", "--values=old.yaml")
