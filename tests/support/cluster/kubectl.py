@@ -414,7 +414,7 @@ class Namespace:
         """Returns the restart counts by ``POD/CONTAINER``, for the containers that have
         restarted."""
         restarts = {}
-        for pod in self.get("pods", "--selector=app.kubernetes.io/name=couchdb")["items"]:
+        for pod in self.get("pods", "--selector=statefulset.kubernetes.io/pod-name")["items"]:
             status = pod["status"]
             containers = [*status.get("initContainerStatuses", []), *status["containerStatuses"]]
             for each in containers:
