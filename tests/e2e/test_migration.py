@@ -194,8 +194,9 @@ def test_the_official_chart_migrates_but_only_by_the_pages_steps(
     values["config"]["couchdb"]["uuid"] = UUID
     write_my_values(cluster, values)
     shortcut = cluster.installation("--values=my-values.yaml")
+    history = cluster.succeed("history", "db")
     assert_failed(cluster.helm(*shortcut), "is not from this chart")
-    cluster.succeed("rollback", "db")
+    assert cluster.succeed("history", "db") == history  # so there is nothing to roll back
 
     reader.variables["NODES"] = "3"
     found = reader.follow(MIGRATE, "helm template", "volumes=")
@@ -206,7 +207,6 @@ def test_the_official_chart_migrates_but_only_by_the_pages_steps(
     assert namespace.uids(*PODS) == uids
     reader.follow(MIGRATE, UNINSTALL)
     assert_failed(cluster.helm(*shortcut), "has left PVCs of this release")
-    cluster.succeed("uninstall", "db")
     assert "Create StatefulSet db-couchdb" in reader.follow(MIGRATE, ATTACH)
     reader.follow(MIGRATE, "helm install", "helm test")
 
