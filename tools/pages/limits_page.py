@@ -42,7 +42,7 @@ LIMITS = (
         Behaviour.REPLICATIONS_FOLLOW_MAPS,
         "`rebalance` does not move `_replicator`, and a drained pod runs even deleted replications "
         "until it restarts.",
-        "Restart the drained pod. To change a replication, delete and recreate its document.",
+        "Restart the drained pod. After a move, recreate a replication instead of editing it.",
         is_lacking=True,
     ),
     Limit(
