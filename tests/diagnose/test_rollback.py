@@ -31,6 +31,7 @@ from tests.support.setups.nodes import (
     send_request,
 )
 from tests.support.setups.releases import real_3_3, real_3_5
+from tests.support.setups.starts import resolve_node_names
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -208,7 +209,7 @@ def test_a_marker_that_cannot_be_written_is_a_warning(make_sandbox):
     assert "Failed to create the checksum marker of couchdb-0" in ended.err
 
 
-def test_without_the_kubernetes_api(make_sandbox):
+def test_without_the_kubernetes_api(make_sandbox, monkeypatch):
     sandbox = form_cluster(make_sandbox(3, version=OLD))
     credentials = {
         "COUCHDB_USER": sandbox.deployment.user,
@@ -216,10 +217,12 @@ def test_without_the_kubernetes_api(make_sandbox):
     }
     intercept(sandbox, fail_requests(API, path="/", status=503))
     sandbox.upgrade(LAST, NEW)
-    ended = run(sandbox, *QUICK, pod=LAST, **credentials).expect(0)
+    resolve_node_names(sandbox, monkeypatch, LAST)
+    ended = run(sandbox, pod=LAST, **credentials).expect(0)
     assert marked(sandbox) == [LAST], ended.err
     assert run(sandbox, *QUICK, pod=LAST, **credentials).written == set()
     sandbox.upgrade(LAST, OLD)
+    resolve_node_names(sandbox, monkeypatch, LAST)
     assert_refused(run(sandbox, *QUICK, pod=LAST, **credentials))
 
 

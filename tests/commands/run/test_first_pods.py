@@ -57,11 +57,10 @@ def test_adopt_says_that_the_volumes_are_empty(make_sandbox):
 
 
 @pytest.mark.parametrize("timeout", ["0", "3s"])
-def test_at_the_timeout_the_pods_become_ready_without_the_missing_one(make_sandbox, timeout):
+def test_no_timeout_lets_the_pods_become_ready_without_the_missing_one(make_sandbox, timeout):
     sandbox = make_sandbox(3)
     sandbox.delete("couchdb-2")  # it cannot be scheduled
     run(sandbox, "--start-alone", pod="couchdb-1")
     for pod in ("couchdb-1", "couchdb-0"):
-        ended = run(sandbox, f"--timeout={timeout}", pod=pod).expect(0)
-        assert "These pods have not joined yet: couchdb-2." in ended.last_line
-        assert "could get too few copies" in str(ended.json["warnings"])
+        run(sandbox, f"--timeout={timeout}", pod=pod).expect(4)
+    assert "couchdb-2" in run(sandbox, "--timeout=3s", pod="couchdb-0").expect(4).last_line

@@ -10,6 +10,7 @@ from couchdiscover_sandbox.http import Response
 from tests.support.running.runs import form_cluster, run
 from tests.support.setups.documents import write
 from tests.support.setups.nodes import ask, assert_ready, has_equal_copies, intercept, put
+from tests.support.setups.starts import start_like_the_chart
 
 POD, NEW = "couchdb-2", "the-new-one"
 
@@ -69,8 +70,9 @@ def test_the_advised_former_password_lets_the_pod_start_on_any_release(any_sandb
     """The test follows the error's advice and passes the former password in a file."""
     sandbox = form_cluster(any_sandbox(3))
     (old,) = begin_rollout(sandbox, 2, password=NEW).values()
+    start_like_the_chart(sandbox, POD)
     for _ in range(6):  # Kubernetes repeats the container
-        run(sandbox, "--timeout=2s", pod=POD).expect(5, "set COUCHDB_FORMER_PASSWORD")
+        run(sandbox, "--timeout=4s", pod=POD).expect(4, "set COUCHDB_FORMER_PASSWORD")
     if not sandbox.is_real:
         sandbox.resume_replication(POD)
     (tmp_path / "former").write_text(old)

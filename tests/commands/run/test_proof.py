@@ -12,7 +12,7 @@ import pytest
 
 from couchdiscover.couch.records import VOLUME_MARKER
 from couchdiscover.observe.copies import stalls
-from couchdiscover_sandbox.http import SERVERS, Response
+from couchdiscover_sandbox.http import Response
 from couchdiscover_sandbox.testbed import API
 from tests.support.running.runs import form_cluster, run
 from tests.support.running.scheduler import run_together
@@ -34,6 +34,7 @@ from tests.support.setups.starts import (
     lacking,
     new_nodes,
     not_created,
+    resolve_node_names,
     start_like_the_chart,
 )
 
@@ -273,10 +274,7 @@ def run_without_api(sandbox, monkeypatch, *words, is_silent=False):
             sandbox.network.sleep(3600)
         return Response(503, b"{}") if pod == API else None
 
-    port = sandbox.address(POD)[1]
-    for pod, node in sandbox.nodes.items():
-        if server := SERVERS.get(sandbox.address(pod)):
-            monkeypatch.setitem(SERVERS, (node.name.partition("@")[2], port), server)
+    port = resolve_node_names(sandbox, monkeypatch, POD)
     intercept(sandbox, answer)
     login = {"COUCHDB_USER": "admin", "COUCHDB_PASSWORD": sandbox.deployment.password}
     return run(sandbox, *words, pod=POD, COUCHDISCOVER_PORT=str(port), **login)

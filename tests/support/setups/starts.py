@@ -4,7 +4,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 
+import pytest
+
 from couchdiscover_sandbox.couchdb.volume import has_hash
+from couchdiscover_sandbox.http import SERVERS
 from tests.support.checks.guard import Guard
 from tests.support.running.scheduler import KILLED, Scheduler
 from tests.support.setups.documents import paths_by_pod
@@ -87,3 +90,12 @@ def lacking(sandbox: Sandbox, written: list[tuple[str, str]], pod: str) -> list[
     """Returns those of the documents from ``all_behind`` that a pod's files lack."""
     own = (path for owner, path in written if owner == pod)
     return [path for path in own if "_rev" not in sandbox.ask(pod, "GET", path)]
+
+
+def resolve_node_names(sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch, own_pod: str) -> int:
+    """Lets a run reach the simulated nodes by their host names, and returns the port for that."""
+    port = sandbox.address(own_pod)[1]
+    for pod, node in sandbox.nodes.items():
+        if server := SERVERS.get(sandbox.address(pod)):
+            monkeypatch.setitem(SERVERS, (node.name.partition("@")[2], port), server)
+    return port
