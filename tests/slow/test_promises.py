@@ -72,7 +72,7 @@ def miss_deletions(sandbox):
     ("stage", "event", "objection", "is_in_pod"),
     [
         ("wait_for_shard_maps", add_pod, "lacks the shard map of", True),
-        ("wait_for_shard_maps", miss_deletions, "still has the deleted database", False),
+        ("complete_copies", miss_deletions, "still has the deleted database", False),
         ("complete_copies", miss_writes, r"lacks \d+ documents", False),
         ("sync_settings", restart, "refuses a session from", True),
         ("end_refills", lose_volume, "is in maintenance mode", True),

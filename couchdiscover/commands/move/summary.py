@@ -64,7 +64,8 @@ def summarize(observation: Observation, forecast: Forecast) -> PlanSummary:
     gained, lost = _changed_files(observation, forecast)
     # A feed continues on another copy only if we can link that to the old one (`apply/feeds.py`).
     can_link = all(node.has(Behaviour.FEEDS_SURVIVE_REMOVED_COPIES) for node in observation.nodes)
-    unlinked = [*map(observation.mapped_on, forecast.removed), *([] if can_link else lost.values())]
+    unmoved = (observation.mapped_on(name) - lost.get(name, ()) for name in forecast.removed)
+    unlinked = [*unmoved, *([] if can_link else lost.values())]
     return PlanSummary(
         pods=_plan_pods(observation, forecast, gained, lost),
         copies_to_copy=len(copied),

@@ -52,7 +52,7 @@ def nothing_for_peers(observation, difference):
 NEEDED_RULES = {
     # what replaces the rule, the fault that follows, and a seed that has shown it
     "the second look": (SecondLook, "review", lambda _, verdict: verdict, "warning", 83),
-    "settings for peers": (plan, "_allowed_part", nothing_for_peers, "the last check", 1060),
+    "settings for peers": (plan, "_allowed_part", nothing_for_peers, "settings differ", 2048),
     "the creation lock": (CreationLock, "take", lambda _: True, "finished twice", 119),
 }
 
