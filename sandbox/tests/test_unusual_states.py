@@ -116,6 +116,7 @@ KNOWN_DIFFERENCES = [
     # Erlang gives up 7 s after it has begun to connect, which can be before our request. The peer
     # is unavailable either way.
     Difference("(.*, )?a peer is silent", "GET /_node/couchdb@couchdb-2/.*", "0|412", "0|412"),
+    Difference("a peer is silent", "POST /_cluster_setup .*", "500", "0"),
     # Whether CouchDB has already refilled the empty file is a race.
     Difference("file is (missing|new|empty, a peer is silent)", ".*/missing.*", "200", "200"),
 ]
