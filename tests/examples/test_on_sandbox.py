@@ -109,6 +109,7 @@ def test_a_drained_pod_that_returns_stays_closed_until_it_has_joined(make_sandbo
     volume = sandbox.volume("couchdb-3")
     sandbox.scale(3)
     assert run(sandbox).code == 0
+    put(sandbox, "couchdb-0", "/later")
     sandbox.scale(4, running=False)
     sandbox.restore("couchdb-3", volume)
     sandbox.starts_closed = True
@@ -119,8 +120,9 @@ def test_a_drained_pod_that_returns_stays_closed_until_it_has_joined(make_sandbo
     def note_membership_at_opening(pod, request):
         if request.path.endswith("/couchdb/maintenance_mode") and b"false" in request.body:
             statuses.append(len(sandbox.ask("couchdb-0", "GET", "/_membership")["cluster_nodes"]))
+            statuses.append(sandbox.node(pod).map_of("later") is not None)
 
     intercept(sandbox, note_membership_at_opening)
     assert not is_open(sandbox, "couchdb-3")
     assert play(sandbox, "initcontainer", "couchdb-3").code == 0
-    assert statuses == [4]
+    assert statuses == [4, True]

@@ -109,7 +109,10 @@ def _is_behind(observation: Observation, node: Node) -> bool:
     is_comparing = repair_plan.is_still_comparing(observation, node)
     lacks_writes = is_comparing or wait_for_proof(observation, node)
     lacks_maps = node.pod in observation.missing_maps or not is_connected(observation, node)
-    return lacks_maps or (will_wait and bool(lacks_writes))
+    # A drained pod that returns lists its peers, but gets no shard maps until they list it.
+    peers = [peer for peer in observation.cluster_of(node).nodes if peer.name != node.name]
+    is_unlisted = bool(peers) and not any(node.name in peer.members for peer in peers)
+    return lacks_maps or is_unlisted or (will_wait and bool(lacks_writes))
 
 
 def end_refills(observation: Observation) -> Stage[EndMaintenance]:
