@@ -29,7 +29,7 @@ def apply(namespace, example, examples, images):
 @pytest.mark.parametrize("example", ["job", "poststart", "initcontainer"])
 def test_an_example_is_upgraded_and_restarted(namespace, client, example):
     if not (released := os.getenv("E2E_RELEASED")):
-        pytest.skip("needs the released commit (nox -s e2e)")
+        pytest.skip("needs the last release in E2E_RELEASED: run `nox -s e2e` in a full clone")
     client.forget()
     namespace.kubectl("delete", "statefulset,job,secret", "--all")
     namespace.wait_for_no_pods()
