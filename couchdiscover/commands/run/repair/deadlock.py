@@ -6,7 +6,8 @@ an outage, couchdb-0 could lack a write of couchdb-1 and the reverse, and neithe
 
 If nothing else can advance, a node therefore becomes *ajar*: its mode is nolb, in which its peers
 can read it, while its pod stays unready. A file keeps what it has read, so the node closes again as
-soon as documents arrive. While all pods are unready, no client of the Service can notice that.
+soon as documents arrive. While all pods are unready, no client of the Service can notice that. If
+another pod is Ready, its clients can meanwhile read outdated copies of the closed ranges.
 
 A node that is ajar counts as closed everywhere else, so any later run takes over from a killed one.
 """
