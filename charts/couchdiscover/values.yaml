@@ -10,8 +10,8 @@ imagePullSecrets: []
 statefulset: ""
 # The StatefulSet's headless Service. Empty means the name of the StatefulSet.
 service: ""
-# The Secret with the credentials of CouchDB's administrator. couchdiscover finds out which keys to read from the
-# environment variables of CouchDB's container. Empty means the name of the StatefulSet.
+# The Secret with the credentials of CouchDB's administrator. Empty means the name of the StatefulSet. couchdiscover
+# reads the same keys as CouchDB's container.
 secret: ""
 # The key of the password in this Secret. It is only used in the notes that Helm prints.
 passwordKey: adminPassword
@@ -26,17 +26,17 @@ rebalance: false
 # their Roles get `pods/exec` for the StatefulSet's pods with the numbers 0 to 99, so they can run any command there. See
 # docs/how-to/moving-data.md#copy-files.
 copyFiles: false
-# By default, the drain hook cancels the drain of each pod that stays, so you can undo a scale-down that failed halfway
-# by upgrading with the old size. Set this to true if such pods should stay drained.
+# A failed scale-down can leave pods drained. By default, an upgrade that keeps those pods cancels their drain. Set this
+# to true if they should stay drained.
 keepDrains: false
-# Lets new pods start with the volumes of earlier pods. Keep clients away until these pods have joined. Set this and
-# removeUnread for one upgrade only, and remember that `--reuse-values` would keep them.
+# Allows a scale-up onto the outdated PVCs of earlier pods, which only the chart couchdb-cluster can do safely. Keep
+# clients away until the pods have joined. Set it for one upgrade only, because `--reuse-values` would keep it.
 reuseClaims: false
 # Pods that a scale-down may remove without checking what they store, for example because they will never start again.
-# Documents that only these pods store are left behind. This has no effect on a member that is still connected.
+# Documents that only these pods store are left behind. A connected member is drained anyway. Set it for one upgrade only.
 removeUnread: []
-# With `existing`, couchdiscover never forms a new cluster. The chart couchdb-cluster changes to that by itself once its
-# cluster exists.
+# `auto` may form a new cluster. Set `existing` once yours exists, so that lost volumes never start a second one. The
+# chart couchdb-cluster does that by itself.
 clusterState: auto
 # A hook gives up after this time without progress. Helm's own --timeout limits how long Helm waits for the hook.
 timeout: 5m

@@ -278,7 +278,8 @@ TOLERANCE = option(
 )
 START_ALONE = option(
     "start_alone",
-    "Open nodes or start a cluster, although absent pods or lost volumes could have more data",
+    "Let nodes serve clients, or start a cluster, although absent pods or lost volumes could "
+    "have more data",
     panel=RISKS,
 )
 WAIT_FOR_COPIES = option(
@@ -359,8 +360,8 @@ REUSE_CLAIMS = option(
 )
 REMOVE_UNREAD = option(
     "remove_unread",
-    "Remove this pod without reading it, unless it is a connected member. Documents that only "
-    "this pod has are left behind. Repeatable",
+    "Pod that may be removed without reading it, which leaves behind the documents that only it "
+    "has. A connected member is drained anyway. Repeatable",
     envvar=None,
     metavar="POD",
     panel=RISKS,
