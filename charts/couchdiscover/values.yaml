@@ -29,8 +29,8 @@ copyFiles: false
 # A failed scale-down can leave pods drained. By default, an upgrade that keeps those pods cancels their drain. Set this
 # to true if they should stay drained.
 keepDrains: false
-# Allows a scale-up onto the outdated PVCs of earlier pods, which only the chart couchdb-cluster can do safely. Keep
-# clients away until the pods have joined. Set it for one upgrade only, because `--reuse-values` would keep it.
+# Allows a scale-up onto the outdated PVCs of earlier pods. Keep clients away until the pods have joined, or writes can
+# be lost. The chart couchdb-cluster does not need this. Unset it afterwards, because `--reuse-values` would keep it.
 reuseClaims: false
 # Pods that a scale-down may remove without checking what they store, for example because they will never start again.
 # Documents that only these pods store are left behind. A connected member is drained anyway. Set it for one upgrade only.

@@ -42,7 +42,8 @@ LIMITS = (
         Behaviour.REPLICATIONS_FOLLOW_MAPS,
         "`rebalance` does not move `_replicator`, and a drained pod runs even deleted replications "
         "until it restarts.",
-        "Restart the drained pod. After a move, recreate a replication instead of editing it.",
+        "Restart the drained pod. After a scale-up has added copies of `_replicator`, change a "
+        "replication by deleting and recreating it.",
         is_lacking=True,
     ),
     Limit(
