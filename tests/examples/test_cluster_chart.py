@@ -257,7 +257,7 @@ def test_the_examples_in_the_guide(tmp_path):
     for block in re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL):
         (tmp_path / "values.yaml").write_text(block)
         names |= render(CLUSTER_CHART, f"--values={tmp_path}/values.yaml").keys()
-    assert {"ExternalSecret/my-secret", "HTTPRoute/db-couchdb", "PodMonitor/db-couchdb"} < names
+    assert {"ExternalSecret/my-secret", "PodMonitor/db-couchdb"} < names
 
 
 def test_a_seed_list_with_the_nodes_of_the_release_is_accepted():

@@ -40,10 +40,9 @@ LIMITS = (
     Limit(
         "replicator-stays",
         Behaviour.REPLICATIONS_FOLLOW_MAPS,
-        "`rebalance` does not move `_replicator`, and a drained pod runs even deleted replications "
-        "until it restarts.",
-        "Restart the drained pod. After a scale-up has added copies of `_replicator`, change a "
-        "replication by deleting and recreating it.",
+        "Replications stay on the node that ran them before a move, and can miss an edit or a "
+        "deletion. So `rebalance` evens out all databases except `_replicator`.",
+        "Restart a pod that you have emptied. After scaling, recreate a replication to change it.",
         is_lacking=True,
     ),
     Limit(

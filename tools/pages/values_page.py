@@ -99,8 +99,9 @@ def draw_section(section: Section) -> Iterator[str]:
         yield f"Default: {rows[0][1]}"
         return
     columns = 3 if any(notes for *_, notes in rows) else 2
-    rows = [["value", "default", "notes"], ["---"] * 3, *rows]
-    yield "\n".join(f"| {' | '.join(row[:columns])} |" for row in rows)
+    rows = [["value", "default", "notes"], *rows]
+    head, *lines = (f"| {' | '.join(row[:columns])} |" for row in rows)
+    yield "\n".join([head, "|---" * columns + "|", *lines])
 
 
 def draw() -> str:
