@@ -40,9 +40,9 @@ LIMITS = (
     Limit(
         "replicator-stays",
         Behaviour.REPLICATIONS_FOLLOW_MAPS,
-        "Replications stay on the node that ran them before a move, and can miss an edit or a "
-        "deletion. So `rebalance` evens out all databases except `_replicator`.",
-        "Restart a pod that you have emptied. After scaling, recreate a replication to change it.",
+        "A pod that you have emptied runs even deleted replications until it restarts, so "
+        "`rebalance` does not even out `_replicator`.",
+        "Restart that pod. After a scale-up, change a replication by deleting and recreating it.",
         is_lacking=True,
     ),
     Limit(
