@@ -12,7 +12,7 @@ jobs:
   ci:
     name: Tests with Python ${{ matrix.python }} on ${{ matrix.os }}
     runs-on: ${{ matrix.os }}
-    timeout-minutes: 90 # .ci/run takes about 25 minutes on two cores
+    timeout-minutes: 90 # .ci/run takes about 50 minutes on two cores
     strategy:
       fail-fast: false
       matrix:
