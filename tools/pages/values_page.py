@@ -100,8 +100,8 @@ def draw_section(section: Section) -> Iterator[str]:
         return
     columns = 3 if any(notes for *_, notes in rows) else 2
     rows = [["value", "default", "notes"], *rows]
-    head, *lines = (f"| {' | '.join(row[:columns])} |" for row in rows)
-    yield "\n".join([head, "|---" * columns + "|", *lines])
+    head, *body = [f"| {' | '.join(row[:columns])} |" for row in rows]
+    yield "\n".join([head, "|---" * columns + "|", *body])
 
 
 def draw() -> str:
