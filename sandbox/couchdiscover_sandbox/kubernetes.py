@@ -1,4 +1,4 @@
-"""A simulated Kubernetes API server, which clients can only read.
+"""A simulated Kubernetes API server, in which clients can only read, and patch ConfigMaps.
 
 It stores objects and serves them with a real server's paths, metadata and error responses, so that
 couchdiscover's client needs no special case for the sandbox. It runs no controllers:
@@ -38,7 +38,8 @@ KINDS = {
 """Maps each kind that is served to its ``apiVersion`` and to its plural name in URL paths."""
 
 _PATH = re.compile(r"/(?:api|apis/([^/]+))/(v[12])(?:/namespaces/([^/]+))?/([^/]+)(?:/([^/]+))?/?")
-VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "DELETE": "delete"}
+VERBS = {"HEAD": "get", "POST": "create", "PUT": "update"}
+"""The verbs that differ from their HTTP method."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,20 +189,28 @@ class KubernetesApi:
         if path is None:
             raise unknown
         group, number, namespace, plural, name = path.groups()
-        verb = VERBS[request.method] if name or request.method != "GET" else "list"
+        verb = VERBS.get(request.method, request.method.lower())
+        if verb == "get" and name is None:
+            verb = "list"
         target = Target(verb, group or "", namespace or "", plural, name)
         self.check(request, target)
         version = f"{group}/{number}" if group else number
         kind = next((kind for kind, names in KINDS.items() if names == (version, plural)), "")
         if not kind:
             raise unknown
-        if name is None:
+        if verb == "list":
             return Response(200, self._list(kind, namespace, request.query))
+        if name is None or (verb != "get" and (verb, kind) != ("patch", "ConfigMap")):
+            raise target.status(405, "MethodNotAllowed", f"the sandbox cannot {verb} {plural}")
         try:
-            return Response(200, self.get(kind, namespace or "", name))
+            obj = self.get(kind, namespace or "", name)
         except KeyError:
             resource = f"{plural}.{group}" if group else plural
             raise target.status(404, "NotFound", f'{resource} "{name}" not found') from None
+        if verb == "patch":  # in our chart, `run` records in a ConfigMap that the cluster exists
+            self.put(obj | {"data": (obj.get("data") or {}) | request.json()["data"]})
+            obj = self.get(kind, namespace or "", name)
+        return Response(200, obj)
 
     def _list(self, kind: str, namespace: str | None, query: Mapping[str, str]) -> Object:
         pairs = [part.split("=") for part in query.get("labelSelector", "").split(",") if part]

@@ -31,9 +31,9 @@ def api():
     return api
 
 
-def ask(api, path, token="admin's", method="GET"):
+def ask(api, path, token="admin's", method="GET", body=None):
     headers = {} if token is None else {"authorization": f"Bearer {token}"}
-    answer = api.handle(Request.of(method, path, headers))
+    answer = api.handle(Request.of(method, path, headers, json.dumps(body).encode()))
     return answer.status, json.loads(answer.content)
 
 
@@ -73,6 +73,17 @@ def test_objects_equal_the_recorded_ones(api, path, name):
     for obj in (simulated, real, *simulated.get("items", ()), *real.get("items", ())):
         del obj["metadata"]["resourceVersion"]
     assert (status, simulated) == (200, real)
+
+
+def test_a_patch_adds_to_a_config_map(api):
+    path, added = f"{CORE}/configmaps/couchdb", {"cluster-state": "existing"}
+    assert ask(api, path, method="PATCH", body={"data": added})[0] == 200
+    assert ask(api, path)[1]["data"] == recorded("configmap")["data"] | added
+
+
+@pytest.mark.parametrize("method", ["PATCH", "PUT", "DELETE", "POST"])
+def test_a_write_that_is_not_simulated_is_refused(api, method):
+    assert ask(api, f"{STATEFULSETS}/couchdb", method=method, body={})[0] == 405
 
 
 def test_the_last_matching_rule_counts(api):

@@ -285,6 +285,7 @@ def test_the_rehearsal_passes(tmp_path, has_hooks):
     (tmp_path / "all.yaml").write_text(yaml.safe_dump_all(objects))
     lines = list[str]()
     assert rehearse([str(tmp_path / "all.yaml")], lines.append, pace=0.1) == 0, lines
+    assert "Failed to" not in "\n".join(lines)
 
 
 def test_a_release_without_hooks_gets_its_databases(make_sandbox):
