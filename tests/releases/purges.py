@@ -1,5 +1,6 @@
 """Probes of purges, and of what compactions, views and read repair make of them."""
 
+from couchdiscover.couch.file_format import last_header
 from tests.releases.indexes import VIEW, add_view
 from tests.releases.lab import PLACEHOLDER, Database, Lab, Node, happens, probe, unique
 from tests.releases.pushes import prepare_fill
@@ -180,15 +181,27 @@ def resumed_compaction_undoes_purges(lab: Lab) -> bool:
     with lab.apart() as own:
         node, database = own.a, own.create(own.a)
         node.fill(database, 10_000)
-        for key in ("doc_buffer_size", "checkpoint_after"):  # slow, and with many checkpoints
-            node.set(f"database_compaction/{key}", 1000)
-        node.ask(f"{database.file}/_compact", "POST", {})
-        wait_until(lambda: any(t.get("changes_done", 0) > 50 for t in node.ask("/_active_tasks")))
-        node.restart()
-        assert not node.ask(database.file)["compacted_seq"], "the compaction must be interrupted"
+        wait_until(lambda: _interrupt_compaction(node, database), seconds=300)
         purge(node, database, FIRST)
         assert node.compact(database)
         return node.has(f"{database.file}/{FIRST}")
+
+
+def _interrupt_compaction(node: Node, database: Database) -> bool:
+    """Kills a node during a compaction, and returns whether CouchDB can resume that compaction.
+
+    A checkpoint writes the same header to two files. If the kill falls between these writes, as
+    about every fourth does, the next compaction starts from scratch.
+    """
+    for key in ("doc_buffer_size", "checkpoint_after"):  # slow, and with many checkpoints
+        node.set(f"database_compaction/{key}", 1000)
+    node.ask(f"{database.file}/_compact", "POST", {})
+    wait_until(lambda: any(task.get("changes_done", 0) > 50 for task in node.ask("/_active_tasks")))
+    node.restart()
+    assert not node.ask(database.file)["compacted_seq"], "the compaction must be interrupted"
+    files = node.process.data.glob(f"shards/*/{database}.*.compact.*")
+    (_, first), (_, second) = (last_header(file.read_bytes()) for file in files)
+    return first == second
 
 
 def _indexed_database(lab: Lab) -> Database:
