@@ -20,7 +20,7 @@ otherSecrets: []
 configMaps: []
 
 # Whether to give new nodes their share of the data. It also adds copies to databases that have fewer than `[cluster] n`.
-# Data that has only grown unevenly is left to `couchdiscover rebalance`.
+# To even out later growth, run the command `couchdiscover rebalance` yourself.
 rebalance: false
 # Lets the drain and join hooks copy large shard files instead of their documents, which is many times faster. For that,
 # their Roles get `pods/exec` for the StatefulSet's pods with the numbers 0 to 99, so they can run any command there. See

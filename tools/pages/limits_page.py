@@ -40,8 +40,9 @@ LIMITS = (
     Limit(
         "replicator-stays",
         Behaviour.REPLICATIONS_FOLLOW_MAPS,
-        "Replications do not follow a move, so `rebalance` skips `_replicator`. They can "
-        "miss edits, and an emptied pod can keep running deleted ones.",
+        "Replications do not follow a move, so `rebalance` skips `_replicator`. CouchDB "
+        "can miss edits in `_replicator`, and an emptied pod can keep running deleted "
+        "replications.",
         "Restart that pod. After a scale-up, change a replication by deleting and recreating it.",
         is_lacking=True,
     ),

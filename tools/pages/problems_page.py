@@ -28,7 +28,7 @@ def reaction(effects: Effects) -> str:
     if effects.check is Effect.NOTHING:
         roles = {"`run`": effects.run, "`run` in a pod": effects.pod, "`adopt`": effects.adopt}
         role = next(role for role, effect in roles.items() if effect is not Effect.NOTHING)
-        return f"**Only {role}** {_verb(roles[role])}."
+        return f"**Only {role} reports this,** and {_verb(roles[role])}."
     blocks = effects.check.forbids_writes
     words = [f"**{SEVERITIES.get(effects.check, 'Blocking')}.**"]
     if blocks and effects.check is not Effect.UNSAFE:

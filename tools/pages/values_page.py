@@ -95,7 +95,9 @@ def draw_section(section: Section) -> Iterator[str]:
         for value in section.values
         if value.default or value.comments
     ]
-    if len(rows) == 1 and "." not in rows[0][0] and not rows[0][2]:
+    if all(
+        "." not in name and default == rows[0][1] and not notes for name, default, notes in rows
+    ):
         yield f"Default: {rows[0][1]}"
         return
     columns = 3 if any(notes for *_, notes in rows) else 2
