@@ -1,5 +1,7 @@
 # The defaults fit the official CouchDB chart in the same release. docs/how-to/existing-cluster.md shows how to use it.
 # Such paths are in https://github.com/your.account/couchdiscover.
+# Leave new defaults, such as that of moveResources, to the parent chart: a new default in a dependency would also affect
+# upgrades with `--reuse-values`.
 
 # The image of couchdiscover, and how it is pulled. See docs/how-to/install.md#build-the-images.
 image: localhost/couchdiscover:1.1.0
@@ -33,7 +35,8 @@ keepDrains: false
 # be lost. The chart couchdb-cluster does not need this. Unset it afterwards, because `--reuse-values` would keep it.
 reuseClaims: false
 # Pods that a scale-down may remove without checking what they store, for example because they will never start again.
-# Documents that only these pods store are left behind. A connected member is drained anyway. Set it for one upgrade only.
+# Documents that only these pods store are left behind. If such a pod is connected, it is drained as usual.
+# Set this for one upgrade only.
 removeUnread: []
 # `auto` may form a new cluster. Set `existing` once yours exists, so that lost volumes never start a second one. The
 # chart couchdb-cluster does that by itself.
@@ -58,9 +61,6 @@ resources:
     memory: 128Mi
 # The resources of the drain and join hooks, which move data. They are merged into `resources`, and take precedence
 # where both set a number. For 100,000 databases, use {requests: {memory: 128Mi}, limits: {memory: 512Mi}}.
-#
-# The default is left to the parent chart, because a new default in a dependency would also affect upgrades with
-# `--reuse-values`.
 moveResources: {}
 
 # For the pods of the hooks and the CronJob.

@@ -40,10 +40,10 @@ LIMITS = (
     Limit(
         "replicator-stays",
         Behaviour.REPLICATIONS_FOLLOW_MAPS,
-        "Replications do not follow a move, so `rebalance` skips `_replicator`. CouchDB "
-        "can miss edits in `_replicator`, and an emptied pod can keep running deleted "
-        "replications.",
-        "Restart that pod. After a scale-up, change a replication by deleting and recreating it.",
+        "Replications stay on their node when shards move, so `rebalance` skips `_replicator`. A "
+        "drained pod can keep running deleted replications. After a scale-up, editing a "
+        "replication can have no effect.",
+        "Restart the drained pod. Instead of editing a replication, delete and recreate it.",
         is_lacking=True,
     ),
     Limit(

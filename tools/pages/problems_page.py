@@ -51,7 +51,7 @@ def _verb(effect: Effect) -> str:
 
 
 def _whole(message: str) -> str:
-    return message.replace("{fix}", "…").replace("{}", "…").replace("…. …", "…")
+    return re.sub(r"…\. …(?!,)", "…", message.replace("{fix}", "…").replace("{}", "…"))
 
 
 def _beginning(message: str) -> str:
