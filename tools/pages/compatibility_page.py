@@ -15,8 +15,8 @@ BLOCK = re.compile(r"(?<=writes this sentence. -->\n).*?(?=<!-- End -->)", re.DO
 def draw() -> str:
     """Returns the sentence about the supported and the tested releases."""
     return (
-        f"\nWe support CouchDB {OLDEST} to {NEWEST} in a StatefulSet, and check CouchDB's own "
-        f"behaviour on {', '.join(TESTED[:-1])} and {NEWEST}.\n\n"
+        f"\nWe support CouchDB {OLDEST} to {NEWEST} in a StatefulSet, and check our assumptions "
+        f"about CouchDB on {', '.join(TESTED[:-1])} and {NEWEST}.\n\n"
     )
 
 

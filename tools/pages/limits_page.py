@@ -28,7 +28,7 @@ LIMITS = (
     Limit(
         "rollback",
         Behaviour.READS_ONLY_MD5,
-        "**It can empty the files that 3.5 has written,** after a rollback or a restore.",
+        "After a rollback or a restore, **these releases can empty the files that 3.5 wrote.**",
         "[Keep the way back open](../how-to/upgrades.md#upgrade-from-33) when you upgrade.",
     ),
     Limit(
