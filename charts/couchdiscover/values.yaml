@@ -12,8 +12,8 @@ imagePullSecrets: []
 statefulset: ""
 # The StatefulSet's headless Service. Empty means the name of the StatefulSet.
 service: ""
-# The Secret with the credentials of CouchDB's administrator. Empty means the name of the StatefulSet. couchdiscover
-# reads the same keys as CouchDB's container.
+# The Secret with the credentials of CouchDB's administrator. By default, it is named like the StatefulSet.
+# couchdiscover reads the same keys as CouchDB's container.
 secret: ""
 # The key of the password in this Secret. It is only used in the notes that Helm prints.
 passwordKey: adminPassword
@@ -34,8 +34,8 @@ keepDrains: false
 # Allows a scale-up onto the outdated PVCs of earlier pods. Keep clients away until the pods have joined, or writes can
 # be lost. The chart couchdb-cluster does not need this. Unset it afterwards, because `--reuse-values` would keep it.
 reuseClaims: false
-# Pods that a scale-down may remove without checking what they store, for example because they will never start again.
-# Documents that only these pods store are left behind. If such a pod is connected, it is drained as usual.
+# Pods that a scale-down may remove even if they do not respond, for example because they will never start again.
+# Documents that only these pods store are then left behind. A pod that is connected to the cluster is drained as usual.
 # Set this for one upgrade only.
 removeUnread: []
 # `auto` may form a new cluster. Set `existing` once yours exists, so that lost volumes never start a second one. The

@@ -34,7 +34,7 @@ LIMITS = (
     Limit(
         "semicolon",
         Behaviour.ANY_SEMICOLON_BEGINS_A_COMMENT,
-        "It cuts the administrator's password at any semicolon, so the whole one gets status 401.",
+        "CouchDB cuts the administrator's password at any semicolon, so your login fails.",
         "Choose a password without a semicolon.",
     ),
     Limit(

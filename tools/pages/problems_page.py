@@ -28,7 +28,7 @@ def reaction(effects: Effects) -> str:
     if effects.check is Effect.NOTHING:
         roles = {"`run`": effects.run, "`run` in a pod": effects.pod, "`adopt`": effects.adopt}
         role = next(role for role, effect in roles.items() if effect is not Effect.NOTHING)
-        return f"**Only {role} reports this,** and {_verb(roles[role])}."
+        return f"**Only from {role},** which {_verb(roles[role])}."
     blocks = effects.check.forbids_writes
     words = [f"**{SEVERITIES.get(effects.check, 'Blocking')}.**"]
     if blocks and effects.check is not Effect.UNSAFE:
@@ -51,7 +51,13 @@ def _verb(effect: Effect) -> str:
 
 
 def _whole(message: str) -> str:
-    return re.sub(r"…\. …(?!,)", "…", message.replace("{fix}", "…").replace("{}", "…"))
+    # The rest of a sentence makes no sense without the fix with which it begins.
+    return (
+        re.sub(r"\. \{fix\},.*", "", message)
+        .replace("{fix}", "…")
+        .replace("{}", "…")
+        .replace("…. …", "…")
+    )
 
 
 def _beginning(message: str) -> str:
