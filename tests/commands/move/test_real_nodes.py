@@ -10,7 +10,6 @@ from contextlib import suppress
 
 import pytest
 
-from couchdiscover.commands.move.apply import copies as applying
 from couchdiscover.couch.shards import has_hash
 from tests.support.running.runs import form_cluster, run, start
 from tests.support.setups.documents import paths_by_pod, write
@@ -125,24 +124,15 @@ def test_a_full_volume_stops_the_move(real_sandbox):
         subprocess.run(["umount", "--lazy", data], check=False)
 
 
-def test_a_new_copy_enforces_a_validation_that_changes_during_its_fill(real_sandbox, monkeypatch):
+def test_a_new_copy_enforces_a_validation_that_changes_during_its_fill(real_sandbox):
     sandbox, path = form_cluster(real_sandbox(2)), "/orders/_design/rules"
     put(sandbox, "couchdb-0", "/orders?q=1")
     put(sandbox, "couchdb-0", "/orders/d0?w=2", {})
     put(sandbox, "couchdb-0", f"{path}?w=2", {"validate_doc_update": "function () {}"})
-    strict = "function (doc) { if (doc.invalid) throw {forbidden: 'no'} }"
-    changes = [ask(sandbox, "couchdb-0", path) | {"validate_doc_update": strict}]
-    wait_for_indexes = applying._wait_for_indexes
-
-    def change_after_the_fill(context, batch, indexes):
-        if changes and any(move.file.database == "orders" for move in batch.moves):
-            put(sandbox, "couchdb-0", f"{path}?w=2", changes.pop())
-        wait_for_indexes(context, batch, indexes)
-
-    monkeypatch.setattr(applying, "_wait_for_indexes", change_after_the_fill)
     sandbox.scale(3)
-    run(sandbox, "scale", "--replicas=3", "--timeout=3m").expect(0)
-    assert not changes
+    words = "scale", "--replicas=3", "--timeout=3m"
+    run(sandbox, *words, TEST_PATCHES="change_the_validation_late").expect(0)
+    assert "forbidden" in ask(sandbox, "couchdb-0", path)["validate_doc_update"]
     send_request(sandbox, "couchdb-0", "/orders/invalid?w=3", "PUT", {"invalid": True})
     listings = [
         ask(sandbox, pod, f"{file}/_all_docs") for pod, file in paths_by_pod(sandbox, "orders")

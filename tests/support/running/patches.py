@@ -95,6 +95,21 @@ def add_a_view_late() -> None:
     setattr(copies, "_add_to_maps", add_view_first)  # noqa: B010
 
 
+def change_the_validation_late() -> None:
+    """Lets a client make ``orders`` forbid the field ``invalid`` when its new copy is filled."""
+    add_to_maps, path = copies._add_to_maps, "/orders/_design/rules"
+    strict = {"validate_doc_update": "function (doc) { if (doc.invalid) throw {forbidden: 'no'} }"}
+
+    def change_first(context: MoveContext, batch: Any, *rest: Any) -> Any:
+        design = context.first_writer._read(path, dict)
+        is_filled = any(move.file.database == "orders" for move in batch.moves)
+        if is_filled and design != design | strict:
+            context.first_writer._write("PUT", path, design | strict)
+        return add_to_maps(context, batch, *rest)
+
+    setattr(copies, "_add_to_maps", change_first)  # noqa: B010
+
+
 # --- kills ---
 
 
