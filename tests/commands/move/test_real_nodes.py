@@ -125,16 +125,23 @@ def test_a_full_volume_stops_the_move(real_sandbox):
 
 
 def test_a_new_copy_enforces_a_validation_that_changes_during_its_fill(real_sandbox):
+    """A file that receives the design document reloads the function, so we need a second range."""
     sandbox, path = form_cluster(real_sandbox(2)), "/orders/_design/rules"
-    put(sandbox, "couchdb-0", "/orders?q=1")
-    put(sandbox, "couchdb-0", "/orders/d0?w=2", {})
-    put(sandbox, "couchdb-0", f"{path}?w=2", {"validate_doc_update": "function () {}"})
+    numbers = range(8)  # enough documents to reach both ranges
+    put(sandbox, FIRST, "/orders?q=2")
+    put(sandbox, FIRST, f"{path}?w=2", {"validate_doc_update": "function () {}"})
+    for number in numbers:
+        put(sandbox, FIRST, f"/orders/valid-{number}?w=2", {})
     sandbox.scale(3)
     words = "scale", "--replicas=3", "--timeout=3m"
     run(sandbox, *words, TEST_PATCHES="change_the_validation_late").expect(0)
-    assert "forbidden" in ask(sandbox, "couchdb-0", path)["validate_doc_update"]
-    send_request(sandbox, "couchdb-0", "/orders/invalid?w=3", "PUT", {"invalid": True})
-    listings = [
-        ask(sandbox, pod, f"{file}/_all_docs") for pod, file in paths_by_pod(sandbox, "orders")
+    assert "forbidden" in ask(sandbox, FIRST, path)["validate_doc_update"]
+    for number in numbers:
+        send_request(sandbox, FIRST, f"/orders/invalid-{number}?w=3", "PUT", {"invalid": True})
+    files = paths_by_pod(sandbox, "orders")
+    stored = [
+        row["id"] for pod, file in files for row in ask(sandbox, pod, f"{file}/_all_docs")["rows"]
     ]
-    assert [listing["total_rows"] for listing in listings] == [2] * 3
+    assert sorted(stored) == sorted(
+        ["_design/rules", *(f"valid-{number}" for number in numbers)] * 3
+    )
