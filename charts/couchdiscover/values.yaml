@@ -34,8 +34,8 @@ keepDrains: false
 # Allows a scale-up onto the outdated PVCs of earlier pods. Keep clients away until the pods have joined, or writes can
 # be lost. The chart couchdb-cluster does not need this. Unset it afterwards, because `--reuse-values` would keep it.
 reuseClaims: false
-# Pods that a scale-down may remove even if they do not respond, for example because they will never start again.
-# Documents that only these pods store are then left behind. A pod that is connected to the cluster is drained as usual.
+# Pods that a scale-down may remove without reading them, for example because they will never start again.
+# Documents that only these pods store are left behind. A pod that is connected to the cluster is drained as usual.
 # Set this for one upgrade only.
 removeUnread: []
 # `auto` may form a new cluster. Set `existing` once yours exists, so that lost volumes never start a second one. The
